@@ -15,6 +15,7 @@ pub mod conditions;
 pub mod config;
 pub mod device;
 pub mod disk;
+pub mod frontend;
 pub mod history;
 pub mod labels;
 pub mod policy;

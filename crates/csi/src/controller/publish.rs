@@ -3,12 +3,13 @@
 use std::collections::HashMap;
 use std::net::SocketAddr;
 
-use ballast_api::Cause;
 use ballast_api::attachment::{ReplaceRequest, VersionRequest};
 use ballast_api::k8s::attachments::{REVOKING, TARGET_STOPPED};
 use ballast_api::k8s::conditions::causes;
+use ballast_api::k8s::config::{Config, VolumeSettings};
 use ballast_api::k8s::records::{Record as _, is_set};
-use ballast_api::k8s::{CStorVolume, labels};
+use ballast_api::k8s::{CStorVolume, frontend, labels};
+use ballast_api::{Cause, Frontend, nvme};
 use ballast_share::handle::{self, SERVER_USER_PREFIX, is_server_user};
 use ballast_share::records::Clients;
 use k8s_openapi::api::core::v1::Node;
@@ -51,14 +52,22 @@ async fn attach(cluster: &Cluster, name: &str, node: &str, wanted: &Publication)
     let (volume, mut secrets) = retry(|| enforce(cluster, name)).await?;
     let chap_secret =
         secrets.remove(&chap_user).ok_or_else(|| Status::aborted("the volume was unpublished concurrently"))?;
+    let is_nvme = frontend::current(&volume) == Frontend::Nvme;
     Ok(Attachment {
-        portal: target(&volume, labels::ISCSI_PORT)?,
-        iqn: format!("{}{name}", labels::IQN_PREFIX),
+        portal: target(&volume, if is_nvme { nvme::PORT } else { labels::ISCSI_PORT })?,
+        target: frontend::current_name(&volume),
         serial: volume_id(&volume)?.to_string(),
         chap_user,
         chap_secret,
         read_only: wanted.read_only,
+        needs_multipath: is_nvme && has_standby(&volume),
     })
+}
+
+fn has_standby(volume: &CStorVolume) -> bool {
+    Config::parse(volume.annotations().get(labels::CONFIG).map_or("", String::as_str))
+        .and_then(|config| VolumeSettings::from_config(&config))
+        .is_ok_and(|settings| settings.target_replicas > 1)
 }
 
 /// Records the node, and returns its CHAP user.
@@ -91,6 +100,8 @@ fn admit(volume: &mut CStorVolume, name: &str, node: &str, wanted: &Publication)
         return Err(Status::resource_exhausted(format!("volume {name} is already published to {MAX_NODES} nodes")));
     }
     volume.annotations_mut().remove(TARGET_STOPPED);
+    // The operator may have missed the moment between a detach and this attach.
+    volume.spec.iqn = Some(frontend::next_name(volume));
     published.nodes.insert(node.to_owned(), wanted.clone());
     published.write(volume);
     Ok(wanted.chap_user.clone())

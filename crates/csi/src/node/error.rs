@@ -1,13 +1,14 @@
 //! Failures of node operations, and their gRPC codes.
 
 use std::io;
+use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use tonic::{Code, Status};
 
 pub(super) type Result<T, E = Fault> = std::result::Result<T, E>;
 
-/// Messages end up in pod events, so none may contain a CHAP secret.
+/// Messages end up in pod events, so none may contain a CHAP secret or an NVMe key.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Fault {
     #[error("{field} {problem}")]
@@ -32,7 +33,7 @@ pub(super) enum Fault {
     StaleInUse { reason: &'static str, path: PathBuf },
     #[error("the attachment in publish_context has been revoked")]
     Revoked,
-    #[error("the iSCSI session is reconnecting; check the volume's target pod")]
+    #[error("the session is reconnecting; check the volume's target pod")]
     Reconnecting,
     #[error("cannot log in to the volume's NFS server: {0}")]
     NoServer(String),
@@ -40,6 +41,17 @@ pub(super) enum Fault {
     NoIscsid,
     #[error("iscsiadm was not found on this node; install open-iscsi")]
     NoIscsiadm,
+    #[error("cannot load the kernel module nvme-tcp on this node ({0}); install it, or use protocol iscsi")]
+    NoNvmeTcp(String),
+    #[error(
+        "this node's kernel lacks NVMe authentication; use Linux 6.0 or later with CONFIG_NVME_HOST_AUTH (formerly \
+         CONFIG_NVME_AUTH), or use protocol iscsi"
+    )]
+    NoNvmeAuthentication,
+    #[error("an NVMe volume with two targets needs native multipath; boot this node with nvme_core.multipath=Y")]
+    NoNvmeMultipath,
+    #[error("cannot connect to {portal} over NVMe/TCP: {source}; check the volume's target pod and the kernel log")]
+    Connect { portal: SocketAddr, source: io::Error },
     #[error("disk {disk} has serial number {found:?}, but the volume's is {expected:?}")]
     WrongSerial { disk: String, found: String, expected: String },
     #[error("disk {disk} is held by {holder}; if that is a multipath map, blacklist vendor BALLAST in multipath.conf")]
@@ -99,6 +111,9 @@ impl From<Fault> for Status {
             | Fault::Revoked
             | Fault::NoIscsid
             | Fault::NoIscsiadm
+            | Fault::NoNvmeTcp(_)
+            | Fault::NoNvmeAuthentication
+            | Fault::NoNvmeMultipath
             | Fault::WrongSerial { .. }
             | Fault::Held { .. }
             | Fault::WillNotFormat { .. }
@@ -108,7 +123,9 @@ impl From<Fault> for Status {
             | Fault::WrongFileSystem { .. }
             | Fault::Freeze(_)
             | Fault::ReadOnly => Code::FailedPrecondition,
-            Fault::Reconnecting | Fault::NoServer(_) | Fault::Timeout(_) | Fault::Api(_) => Code::Unavailable,
+            Fault::Reconnecting | Fault::Connect { .. } | Fault::NoServer(_) | Fault::Timeout(_) | Fault::Api(_) => {
+                Code::Unavailable
+            }
             Fault::Program { .. } | Fault::Io { .. } | Fault::Record(_) => Code::Internal,
         };
         Self::new(code, fault.to_string())

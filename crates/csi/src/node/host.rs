@@ -4,6 +4,7 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use ballast_api::Frontend;
 use ballast_share::handle::SERVER_USER_PREFIX;
 
 use super::error::Result;
@@ -13,21 +14,38 @@ use super::superblock::Probe;
 use crate::attachment::{Attachment, CHAP_USER_PREFIX};
 use crate::capability::FsType;
 
-/// An iSCSI session in the kernel.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+/// How long NVMe I/O waits for a path before it fails. It equals open-iscsi's default `replacement_timeout`.
+pub(super) const PATH_TIMEOUT: Duration = Duration::from_secs(120);
+
+/// The kernel's connection to a volume: an iSCSI session, or all NVMe controllers of one host NQN.
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Session {
-    pub id: u32,
-    pub iqn: String,
+    pub volume: VolumeId,
+    pub link: Link,
     /// The CHAP user, which identifies the attachment.
     pub user: String,
+    /// I/O can reach the serving target.
     pub logged_in: bool,
-    /// Absent until the SCSI scan has finished.
+    /// Absent until the kernel's scan has finished.
     pub disk: Option<Disk>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Link {
+    Iscsi {
+        id: u32,
+    },
+    Nvme {
+        /// A port of the Service has no controller, not even a reconnecting one.
+        lacks_path: bool,
+        /// Only a standby is connected. The kernel then queues I/O beyond [`PATH_TIMEOUT`].
+        only_standby: bool,
+    },
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Disk {
-    /// Kernel name, such as `sda`. Valid only during the current operation.
+    /// Kernel name, such as `sda` or `nvme0n1`. Valid only during the current operation.
     pub name: String,
     pub serial: String,
     pub bytes: u64,
@@ -38,7 +56,7 @@ pub(super) struct Disk {
     /// Kernel name of the loop device that serves read-only raw block publications.
     pub view: Option<String>,
     /// Set while an encrypted volume is open. `name`, `bytes`, `holder` and `view` then describe its
-    /// dm-crypt device, and this the SCSI disk below.
+    /// dm-crypt device, and this the target's disk below.
     pub ciphertext: Option<Ciphertext>,
 }
 
@@ -90,10 +108,18 @@ impl Session {
     pub(super) fn is_csi(&self) -> bool {
         is_csi_user(&self.user)
     }
+
+    /// Whether both are observations of one session.
+    pub(super) fn is_same(&self, other: &Self) -> bool {
+        match (&self.link, &other.link) {
+            (Link::Nvme { .. }, Link::Nvme { .. }) => self.volume == other.volume && self.user == other.user,
+            (own, theirs) => own == theirs,
+        }
+    }
 }
 
 impl Disk {
-    /// The size of the SCSI disk, including any LUKS header.
+    /// The size of the target's disk, including any LUKS header.
     pub(super) fn volume_bytes(&self) -> u64 {
         self.ciphertext.as_ref().map_or(self.bytes, |below| below.bytes)
     }
@@ -131,12 +157,14 @@ pub(super) trait Frozen: Send {
 }
 
 pub(super) trait Host: Send + Sync {
-    /// Fails if iscsid or iscsiadm is missing.
-    fn check_initiator(&self) -> Result<()>;
-    /// Sessions to one target, or to all.
-    fn sessions(&self, iqn: Option<&str>) -> Result<Vec<Session>>;
-    /// Replaces the target's node record and logs in. The target must have no session.
+    /// Fails if the node is known to lack what the protocol needs.
+    fn check_initiator(&self, protocol: Frontend) -> Result<()>;
+    /// Sessions to one volume, or to all, over any protocol.
+    fn sessions(&self, volume: Option<&VolumeId>) -> Result<Vec<Session>>;
+    /// The volume must have no session: its queued writes would be sent with the new credentials.
     fn login(&self, attachment: &Attachment) -> Result<()>;
+    /// Connects the paths that the session lacks, with its own credentials.
+    fn restore_paths(&self, session: &Session) -> Result<()>;
     fn logout(&self, session: &Session) -> Result<()>;
     /// IQNs of the node records that this driver created.
     fn node_records(&self) -> Result<Vec<String>>;
@@ -146,7 +174,7 @@ pub(super) trait Host: Send + Sync {
     fn can_open(&self, disk: &Disk) -> bool;
     /// Reads the start of the disk, bypassing the page cache.
     fn probe(&self, disk: &Disk) -> Result<Probe>;
-    fn rescan(&self, disk: &Disk) -> Result<()>;
+    fn rescan(&self, session: &Session, disk: &Disk) -> Result<()>;
     /// Writes back the disk's page cache.
     fn flush(&self, disk: &Disk) -> Result<()>;
     /// Creates a read-only loop device and returns its kernel name.
@@ -157,7 +185,7 @@ pub(super) trait Host: Send + Sync {
     /// Writes a LUKS header with a new key.
     fn encrypt(&self, disk: &Disk, passphrase: &Passphrase) -> Result<()>;
     fn unlock(&self, volume: &VolumeId, disk: &Disk, passphrase: &Passphrase) -> Result<()>;
-    /// Extends the dm-crypt device to the end of the SCSI disk.
+    /// Extends the dm-crypt device to the end of the target's disk.
     fn resize_unlocked(&self, volume: &VolumeId, below: &Ciphertext) -> Result<()>;
     /// Removes the volume's dm-crypt devices, if any, as soon as they are unused.
     fn lock(&self, volume: &VolumeId) -> Result<()>;

@@ -1,4 +1,4 @@
-//! The CSI node plugin: logs in to volumes with the node's iSCSI initiator and mounts them.
+//! The CSI node plugin: logs in to volumes with the node's iSCSI or NVMe/TCP initiator and mounts them.
 //!
 //! `service` validates requests and `runner` serialises them per volume. `volume` holds the rules,
 //! written against two traits: `Host`, implemented by `linux`, and `Catalog`, the API server.

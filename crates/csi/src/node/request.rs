@@ -3,6 +3,7 @@
 use std::collections::HashMap;
 use std::path::PathBuf;
 
+use ballast_api::Frontend;
 use ballast_api::k8s::class::csi::ENCRYPTED;
 use ballast_api::k8s::labels::IQN_PREFIX;
 use ballast_share::handle::{self, is_server_user};
@@ -37,8 +38,9 @@ impl VolumeId {
         Ok(Self(id.to_owned()))
     }
 
-    pub(super) fn from_iqn(iqn: &str) -> Option<Self> {
-        Self::parse(iqn.strip_prefix(IQN_PREFIX)?).ok()
+    /// The volume that an IQN or NQN names.
+    pub(super) fn from_target(name: &str) -> Option<Self> {
+        Self::parse(name.strip_prefix(Frontend::of_name(name).prefix())?).ok()
     }
 
     pub(super) fn as_str(&self) -> &str {
@@ -129,8 +131,9 @@ impl Stage {
         secrets: &HashMap<String, String>,
     ) -> Result<Self, Status> {
         let attachment = Attachment::from_context(publish_context)?;
-        if attachment.iqn != volume.iqn() {
-            return Err(Fault::argument("publish_context.iqn", format!("must be {}", volume.iqn())).into());
+        let target = attachment.protocol().qualify(volume.as_str());
+        if attachment.target != target {
+            return Err(Fault::argument("publish_context.iqn", format!("must be {target}")).into());
         }
         let (file_system, flags) = match &capability.access {
             Access::Block => (None, &[][..]),

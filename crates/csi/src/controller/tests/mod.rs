@@ -3,6 +3,7 @@
 mod attributes;
 mod freezing;
 mod groups;
+mod protocol;
 mod rewind;
 mod shares;
 

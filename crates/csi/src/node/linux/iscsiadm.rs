@@ -8,12 +8,10 @@ use ballast_api::k8s::labels::IQN_PREFIX;
 
 use super::iscsid;
 use super::node_records::{self, USER_SETTING};
-use super::program::{Program, with_root};
+use super::program::{Program, locate, with_root};
 use crate::attachment::Attachment;
 use crate::node::error::{Fault, Result};
 
-const DIRECTORIES: [&str; 7] =
-    ["/usr/local/sbin", "/usr/sbin", "/sbin", "/usr/local/bin", "/usr/bin", "/bin", "/run/current-system/sw/bin"];
 const DATABASES: [&str; 2] = ["/etc/iscsi/nodes", "/var/lib/iscsi/nodes"];
 const TIMEOUT: Duration = Duration::from_secs(60);
 const EXIT_NOT_FOUND: i32 = 21;
@@ -33,8 +31,7 @@ impl Iscsiadm {
 
     fn enter<T: Send>(&self, work: impl FnOnce(Program) -> Result<T> + Send) -> Result<T> {
         with_root(&iscsid::root(Path::new("/proc"), &self.host_root)?, || {
-            let mut candidates = DIRECTORIES.iter().map(|directory| format!("{directory}/iscsiadm"));
-            let path = candidates.find(|path| Path::new(path).is_file()).ok_or(Fault::NoIscsiadm)?;
+            let path = locate("iscsiadm").ok_or(Fault::NoIscsiadm)?;
             work(Program { accept: &[EXIT_NOT_FOUND], timeout: Some(TIMEOUT), ..Program::new(&path) })
         })
     }
@@ -45,7 +42,7 @@ impl Iscsiadm {
 
     pub(super) fn login(&self, attachment: &Attachment) -> Result<()> {
         let portal = attachment.portal.to_string();
-        let node = ["-m", "node", "-T", &attachment.iqn, "-p", &portal];
+        let node = ["-m", "node", "-T", &attachment.target, "-p", &portal];
         let settings = [
             // After a reboot the volume may belong to another node.
             ("node.startup", "manual"),
@@ -66,7 +63,7 @@ impl Iscsiadm {
         update.extend(settings.iter().flat_map(|&(name, value)| ["-n", name, "-v", value]));
         self.enter(|iscsiadm| {
             let records = self.records.lock().unwrap_or_else(PoisonError::into_inner);
-            delete(&iscsiadm, &attachment.iqn)?;
+            delete(&iscsiadm, &attachment.target)?;
             let iscsiadm = Program { accept: &[], secret: Some(&attachment.chap_secret), ..iscsiadm };
             iscsiadm.run(&[&node[..], &["-o", "new"]].concat())?;
             match iscsiadm.run(&[&update[..], &CHAP_ALGORITHMS].concat()) {

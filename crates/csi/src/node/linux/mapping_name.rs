@@ -10,5 +10,6 @@ pub(super) fn mapping(volume: &VolumeId, disk: &str) -> String {
 }
 
 pub(super) fn is_mapping(name: &str) -> bool {
-    name.starts_with(PREFIX) && name.rsplit_once('_').is_some_and(|(_, disk)| disk.starts_with("sd"))
+    name.starts_with(PREFIX)
+        && name.rsplit_once('_').is_some_and(|(_, disk)| disk.starts_with("sd") || disk.starts_with("nvme"))
 }

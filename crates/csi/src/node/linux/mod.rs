@@ -9,6 +9,7 @@ mod mapping_name;
 mod mount;
 mod mountinfo;
 mod node_records;
+mod nvme;
 mod program;
 mod sysfs;
 
@@ -17,12 +18,14 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use ballast_api::Frontend;
 use rustix::io::Errno;
 
 use self::iscsiadm::Iscsiadm;
+use self::nvme::Nvme;
 use self::program::Program;
 use super::error::{Fault, Result};
-use super::host::{Ciphertext, Disk, Frozen, Host, Mount, Session, Usage};
+use super::host::{Ciphertext, Disk, Frozen, Host, Link, Mount, Session, Usage};
 use super::mount_options::MountOptions;
 use super::request::{Passphrase, VolumeId};
 use super::superblock::Probe;
@@ -32,6 +35,7 @@ use crate::identity::DRIVER;
 
 pub(super) struct Linux {
     iscsiadm: Iscsiadm,
+    nvme: Nvme,
     kubelet_dir: PathBuf,
     cgroups: PathBuf,
     /// Records the file systems that may be frozen.
@@ -42,7 +46,8 @@ impl Linux {
     pub(super) fn new(host_root: PathBuf, kubelet_dir: PathBuf) -> Self {
         let (cgroups, frozen) =
             (host_root.join("sys/fs/cgroup"), kubelet_dir.join("plugins").join(DRIVER).join("frozen"));
-        Self { iscsiadm: Iscsiadm::new(host_root), kubelet_dir, cgroups, frozen }
+        let nvme = Nvme::new(PathBuf::from("/"), host_root.clone());
+        Self { iscsiadm: Iscsiadm::new(host_root), nvme, kubelet_dir, cgroups, frozen }
     }
 }
 
@@ -51,20 +56,31 @@ fn device(name: &str) -> String {
 }
 
 impl Host for Linux {
-    fn check_initiator(&self) -> Result<()> {
-        self.iscsiadm.check()
+    fn check_initiator(&self, protocol: Frontend) -> Result<()> {
+        if protocol == Frontend::Nvme { self.nvme.check() } else { self.iscsiadm.check() }
     }
 
-    fn sessions(&self, iqn: Option<&str>) -> Result<Vec<Session>> {
-        sysfs::sessions(iqn)
+    fn sessions(&self, volume: Option<&VolumeId>) -> Result<Vec<Session>> {
+        Ok([sysfs::iscsi_sessions(volume)?, self.nvme.sessions(volume)?].concat())
     }
 
     fn login(&self, attachment: &Attachment) -> Result<()> {
-        self.iscsiadm.login(attachment)
+        if attachment.protocol() == Frontend::Nvme {
+            self.nvme.login(attachment)
+        } else {
+            self.iscsiadm.login(attachment)
+        }
+    }
+
+    fn restore_paths(&self, session: &Session) -> Result<()> {
+        self.nvme.restore_paths(session)
     }
 
     fn logout(&self, session: &Session) -> Result<()> {
-        self.iscsiadm.logout(session.id)
+        match session.link {
+            Link::Iscsi { id } => self.iscsiadm.logout(id),
+            Link::Nvme { .. } => self.nvme.logout(session),
+        }
     }
 
     fn node_records(&self) -> Result<Vec<String>> {
@@ -83,8 +99,11 @@ impl Host for Linux {
         file_system::probe(&device(&disk.name)).map_err(Fault::io(format!("read {}", disk.name)))
     }
 
-    fn rescan(&self, disk: &Disk) -> Result<()> {
-        sysfs::rescan(disk.ciphertext.as_ref().map_or(&disk.name, |below| &below.name))
+    fn rescan(&self, session: &Session, disk: &Disk) -> Result<()> {
+        match session.link {
+            Link::Iscsi { .. } => sysfs::rescan(disk.ciphertext.as_ref().map_or(&disk.name, |below| &below.name)),
+            Link::Nvme { .. } => self.nvme.rescan(session),
+        }
     }
 
     fn flush(&self, disk: &Disk) -> Result<()> {

@@ -30,8 +30,8 @@ fn parse(line: &str, directory: &Path, device_name: impl Fn(&str) -> Option<Stri
     let [kind, device, super_options, ..] = superblock.split(' ').collect::<Vec<_>>()[..] else { return None };
     let path = Some(unescape(path)).filter(|path| path.starts_with(directory))?;
     let file_system = [FsType::Ext4, FsType::Xfs].into_iter().find(|known| known.name() == kind);
-    let is_node =
-        matches!(kind, "devtmpfs" | "tmpfs") && ["/sd", "/loop", "/dm-"].iter().any(|node| root.starts_with(node));
+    let is_node = matches!(kind, "devtmpfs" | "tmpfs")
+        && ["/sd", "/nvme", "/loop", "/dm-"].iter().any(|node| root.starts_with(node));
     let source = match (file_system, is_node) {
         (Some(_), _) => device_name(number).map_or_else(|| Source::RemovedDisk(number.to_owned()), Source::Device),
         (None, true) if root.ends_with("//deleted") => Source::RemovedNode,
@@ -72,6 +72,8 @@ mod tests {
             ("9 1 8:16 / /k/a rw - xfs /dev/sda rw", Source::RemovedDisk("8:16".into()), false),
             ("9 1 0:5 /sda /k/a rw - devtmpfs udev rw", sda(), false),
             ("9 1 0:5 /sda//deleted /k/a rw - devtmpfs udev rw", Source::RemovedNode, false),
+            ("9 1 0:5 /nvme0n1 /k/a rw - devtmpfs udev rw", Source::Device("nvme0n1".into()), false),
+            ("9 1 0:5 /nvme0n1//deleted /k/a rw - devtmpfs udev rw", Source::RemovedNode, false),
             ("9 1 0:9 / /k/a rw - tmpfs tmpfs rw", Source::Other, false),
         ] {
             assert_eq!(mount(line).map(|mount| (mount.source, mount.aborted)), Some((source, aborted)), "{line}");

@@ -13,6 +13,8 @@ use crate::node::error::{Fault, Result};
 
 /// Of a failed program's output, only the end is reported.
 const MAX_REPORTED_BYTES: usize = 700;
+const DIRECTORIES: [&str; 7] =
+    ["/usr/local/sbin", "/usr/sbin", "/sbin", "/usr/local/bin", "/usr/bin", "/bin", "/run/current-system/sw/bin"];
 
 #[derive(Default)]
 pub(super) struct Program<'a> {
@@ -62,6 +64,11 @@ fn piped(input: &str) -> io::Result<Stdio> {
     let (reader, mut writer) = io::pipe()?;
     writer.write_all(input.as_bytes())?;
     Ok(reader.into())
+}
+
+/// The path of one of the host's programs. Call it inside [`with_root`].
+pub(super) fn locate(name: &str) -> Option<String> {
+    DIRECTORIES.iter().map(|directory| format!("{directory}/{name}")).find(|path| Path::new(path).is_file())
 }
 
 /// Runs `work` on a temporary thread whose root directory is `root`. Its child processes inherit that root.

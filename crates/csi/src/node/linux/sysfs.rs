@@ -1,49 +1,60 @@
-//! Sessions and their disks, read from sysfs. This depends on neither udev nor iscsid.
+//! iSCSI sessions and block devices, read from sysfs. This depends on neither udev nor iscsid.
 
 use std::fs;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use crate::node::error::{Fault, Result};
-use crate::node::host::{Ciphertext, Disk, Holder, Session};
+use crate::node::host::{Ciphertext, Disk, Holder, Link, Session};
+use crate::node::request::VolumeId;
 
 const SECTOR_BYTES: u64 = 512;
 const VPD_HEADER_BYTES: usize = 4;
 
-pub(super) fn sessions(iqn: Option<&str>) -> Result<Vec<Session>> {
+pub(super) fn iscsi_sessions(volume: Option<&VolumeId>) -> Result<Vec<Session>> {
     let entries = match fs::read_dir("/sys/class/iscsi_session") {
         // The iSCSI modules are loaded on first use.
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
         entries => entries.map_err(Fault::io("list iSCSI sessions"))?,
     };
-    Ok(entries.flatten().filter_map(|entry| session(&entry.path(), iqn)).collect())
+    Ok(entries.flatten().filter_map(|entry| session(&entry.path(), volume)).collect())
 }
 
 /// `None` also for a session that disappears while it is being read.
-fn session(path: &Path, wanted: Option<&str>) -> Option<Session> {
+fn session(path: &Path, wanted: Option<&VolumeId>) -> Option<Session> {
     Some(Session {
-        iqn: attribute(path, "targetname").filter(|iqn| wanted.is_none_or(|wanted| wanted == iqn))?,
-        id: file_name(path)?.strip_prefix("session")?.parse().ok()?,
+        volume: volume(path, "targetname", wanted)?,
+        link: Link::Iscsi { id: file_name(path)?.strip_prefix("session")?.parse().ok()? },
         user: attribute(path, "username").unwrap_or_default(),
         logged_in: attribute(path, "state")? == "LOGGED_IN",
         disk: children(&path.join("device"), "target")
             .flat_map(|target| children(&target, ""))
-            .find_map(|lun| disk(&lun)),
+            .find_map(|lun| scsi_disk(&lun)),
     })
 }
 
-fn disk(lun: &Path) -> Option<Disk> {
-    let scsi = children(&lun.join("block"), "").next()?;
-    let decrypted = children(&scsi.join("holders"), "dm-").find(|holder| is_own_mapping(holder));
-    let ciphertext =
-        decrypted.as_ref().and_then(|_| Some(Ciphertext { name: file_name(&scsi)?, bytes: bytes(&scsi)? }));
-    let block = decrypted.filter(|_| ciphertext.is_some()).unwrap_or(scsi);
-    let name = file_name(&block)?;
+/// The volume whose IQN or NQN is in an attribute, unless another is wanted.
+pub(super) fn volume(directory: &Path, name: &str, wanted: Option<&VolumeId>) -> Option<VolumeId> {
+    VolumeId::from_target(&attribute(directory, name)?).filter(|found| wanted.is_none_or(|wanted| wanted == found))
+}
+
+fn scsi_disk(lun: &Path) -> Option<Disk> {
+    let block = children(&lun.join("block"), "").next()?;
     let page = fs::read(lun.join("vpd_pg80")).unwrap_or_default();
+    let serial = String::from_utf8_lossy(page.get(VPD_HEADER_BYTES..).unwrap_or_default()).trim().to_owned();
+    Some(Disk { offline: attribute(lun, "state")? == "offline", ..disk(block, serial)? })
+}
+
+/// The block device with the directory `raw`, or the volume's dm-crypt device on top of it.
+pub(super) fn disk(raw: PathBuf, serial: String) -> Option<Disk> {
+    let decrypted = children(&raw.join("holders"), "dm-").find(|holder| is_own_mapping(holder));
+    let ciphertext = decrypted.as_ref().and_then(|_| Some(Ciphertext { name: file_name(&raw)?, bytes: bytes(&raw)? }));
+    let block = decrypted.filter(|_| ciphertext.is_some()).unwrap_or(raw);
+    let name = file_name(&block)?;
     Some(Disk {
-        serial: String::from_utf8_lossy(page.get(VPD_HEADER_BYTES..).unwrap_or_default()).trim().to_owned(),
+        serial,
         bytes: bytes(&block)?,
-        offline: attribute(lun, "state")? == "offline",
+        offline: false,
         holder: children(&block.join("holders"), "").find_map(|path| holder(&path)),
         view: children(Path::new("/sys/block"), "loop")
             .find(|path| is_view(path, &name))
@@ -97,15 +108,15 @@ pub(super) fn rescan(disk: &str) -> Result<()> {
     fs::write(format!("/sys/block/{disk}/device/rescan"), "1").map_err(Fault::io(format!("rescan {disk}")))
 }
 
-fn attribute(directory: &Path, name: &str) -> Option<String> {
+pub(super) fn attribute(directory: &Path, name: &str) -> Option<String> {
     Some(fs::read_to_string(directory.join(name)).ok()?.trim().to_owned())
 }
 
-fn file_name(path: &Path) -> Option<String> {
+pub(super) fn file_name(path: &Path) -> Option<String> {
     Some(path.file_name()?.to_str()?.to_owned())
 }
 
-fn children(directory: &Path, prefix: &'static str) -> impl Iterator<Item = PathBuf> + use<> {
+pub(super) fn children(directory: &Path, prefix: &'static str) -> impl Iterator<Item = PathBuf> + use<> {
     let entries = fs::read_dir(directory).into_iter().flatten().flatten();
     entries.filter(move |entry| entry.file_name().to_string_lossy().starts_with(prefix)).map(|entry| entry.path())
 }

@@ -36,7 +36,7 @@ pub(in crate::node) async fn expand_servers(volumes: Api<CStorVolume>, runner: &
                 warn!(volume = volume.as_str(), %error, "cannot expand a shared volume");
             }
         };
-        let served: Vec<VolumeId> = served.filter_map(|session| VolumeId::from_iqn(&session.iqn)).collect();
+        let served: Vec<VolumeId> = served.map(|session| session.volume.clone()).collect();
         join_all(served.into_iter().map(expand)).await;
     }
 }

@@ -4,17 +4,20 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
+use ballast_api::Frontend;
+
 use crate::attachment::Attachment;
 use crate::capability::FsType;
 use crate::content::Content;
 use crate::node::catalog::{Catalog, Entry};
 use crate::node::error::{Fault, Result};
-use crate::node::host::{Ciphertext, Disk, Frozen, Host, Mount, Session, Source, Usage};
+use crate::node::host::{Ciphertext, Disk, Frozen, Host, Link, Mount, Session, Source, Usage};
 use crate::node::mount_options::MountOptions;
 use crate::node::request::{Passphrase, VolumeId};
 use crate::node::superblock::Probe;
 
 pub(super) const LUKS_HEADER: u64 = 2 << 20;
+pub(super) const BOTH_PATHS: Link = Link::Nvme { lacks_path: false, only_standby: false };
 
 #[derive(Default)]
 pub(super) struct World {
@@ -28,6 +31,8 @@ pub(super) struct World {
     pub shut_down: bool,
     pub session: Option<Session>,
     pub record: Option<String>,
+    pub lacks_iscsid: bool,
+    pub slept: Duration,
     pub mounts: Vec<Mount>,
     /// The size of the file system, if it matters.
     pub file_system_bytes: Option<u64>,
@@ -125,25 +130,39 @@ impl Catalog for Fake {
 }
 
 impl Host for Fake {
-    fn check_initiator(&self) -> Result<()> {
+    fn check_initiator(&self, _: Frontend) -> Result<()> {
         self.act("check_initiator", |_| ())
     }
 
-    fn sessions(&self, iqn: Option<&str>) -> Result<Vec<Session>> {
-        Ok(self.world().session.iter().filter(|session| iqn.is_none_or(|iqn| iqn == session.iqn)).cloned().collect())
+    fn sessions(&self, volume: Option<&VolumeId>) -> Result<Vec<Session>> {
+        Ok(self
+            .world()
+            .session
+            .iter()
+            .filter(|session| volume.is_none_or(|id| *id == session.volume))
+            .cloned()
+            .collect())
     }
 
     fn login(&self, attachment: &Attachment) -> Result<()> {
+        let is_nvme = attachment.protocol() == Frontend::Nvme;
         self.act("store_credentials", |world| {
             assert!(world.session.is_none(), "gave new credentials to an old session");
-            world.record = Some(attachment.iqn.clone());
+            if !is_nvme {
+                world.record = Some(attachment.target.clone());
+            }
         })?;
         self.act("login", |world| {
             let id = world.count("login") as u32;
             let disk = Some(Disk { name: format!("sd{id}"), ..world.target.clone() });
-            let Attachment { iqn, chap_user: user, .. } = attachment.clone();
-            world.session = Some(Session { id, iqn, user, logged_in: true, disk });
+            let volume = VolumeId::from_target(&attachment.target).unwrap();
+            let link = if is_nvme { BOTH_PATHS } else { Link::Iscsi { id } };
+            world.session = Some(Session { volume, link, user: attachment.chap_user.clone(), logged_in: true, disk });
         })
+    }
+
+    fn restore_paths(&self, _: &Session) -> Result<()> {
+        self.act("restore_paths", |world| world.session().link = BOTH_PATHS)
     }
 
     fn logout(&self, _: &Session) -> Result<()> {
@@ -159,6 +178,9 @@ impl Host for Fake {
     }
 
     fn delete_node_record(&self, iqn: &str) -> Result<()> {
+        if self.world().lacks_iscsid {
+            return Err(Fault::NoIscsid);
+        }
         self.act("delete_node_record", |world| _ = world.record.take_if(|record| record == iqn))
     }
 
@@ -173,7 +195,7 @@ impl Host for Fake {
         )
     }
 
-    fn rescan(&self, _: &Disk) -> Result<()> {
+    fn rescan(&self, _: &Session, _: &Disk) -> Result<()> {
         self.act("rescan", |world| {
             let bytes = world.target.bytes;
             let disk = world.disk();
@@ -323,5 +345,7 @@ impl Host for Fake {
         Ok((Usage { total, used: 4, available: 5 }, Usage { total: 3, used: 1, available: 2 }))
     }
 
-    fn sleep(&self, _: Duration) {}
+    fn sleep(&self, duration: Duration) {
+        self.world().slept += duration;
+    }
 }

@@ -6,9 +6,9 @@ use crate::node::host::Source;
 
 #[test]
 fn every_call_can_be_repeated_after_a_crash_at_any_step() {
-    for kind in [EXT4, BLOCK] {
+    for (protocol, kind) in [Frontend::Iscsi, Frontend::Nvme].into_iter().flat_map(|one| [(one, EXT4), (one, BLOCK)]) {
         for crash_after in 0.. {
-            let mut rig = Rig::new(kind);
+            let mut rig = Rig::over(protocol, kind);
             rig.world().crash_after = Some(crash_after);
             let call = |rig: &Rig, call: fn(&Rig) -> Result<()>| {
                 if let Err(error) = call(rig) {
@@ -83,6 +83,6 @@ fn a_target_restart_is_reported_but_keeps_the_mount() {
     rig.world().session().logged_in = false;
     assert!(matches!(rig.stage(), Err(Fault::Reconnecting)));
     let stats = rig.stats("/staging").unwrap();
-    assert_eq!((stats.bytes.used, stats.problem), (4, Some("the iSCSI session is disconnected")));
+    assert_eq!((stats.bytes.used, stats.problem), (4, Some("the session is disconnected")));
     assert_eq!(rig.world().count("logout"), 0);
 }

@@ -6,11 +6,13 @@ mod faults;
 mod freeze;
 mod input;
 mod lifecycle;
+mod nvme;
 mod shares;
 mod trim;
 
 use std::path::Path;
 
+use ballast_api::Frontend;
 use proptest::test_runner::{Config, RngSeed};
 
 use self::fake::Fake;
@@ -48,11 +50,12 @@ impl Rig {
         let volume = VolumeId::parse("pvc-1").unwrap();
         let attachment = Attachment {
             portal: ([127, 0, 0, 1], 3260).into(),
-            iqn: volume.iqn(),
+            target: volume.iqn(),
             serial: "serial".into(),
             chap_user: user(1),
             chap_secret: "hunter2".into(),
             read_only: false,
+            needs_multipath: false,
         };
         let fake = Fake::default();
         fake.world().entry =
@@ -64,6 +67,14 @@ impl Rig {
             fake,
             request: Stage { volume, attachment, path, file_system, options, encrypted: false, passphrase: None },
         }
+    }
+
+    /// Like [`Self::new`]. The node has open-iscsi only if it needs that.
+    fn over(protocol: Frontend, file_system: Option<FsType>) -> Self {
+        let mut rig = Self::new(file_system);
+        rig.request.attachment.target = protocol.qualify("pvc-1");
+        rig.world().lacks_iscsid = protocol == Frontend::Nvme;
+        rig
     }
 
     /// Staged, and published at `/a`.
@@ -111,7 +122,8 @@ impl Rig {
     }
 
     fn sweep(&self) -> Result<()> {
-        let (volumes, listed) = sweep::candidates(&self.fake, true)?;
+        let with_records = !self.world().lacks_iscsid;
+        let (volumes, listed) = sweep::candidates(&self.fake, with_records)?;
         volumes.iter().try_for_each(|volume| sweep::sweep(&self.fake, &self.fake, volume)).and(listed)
     }
 }

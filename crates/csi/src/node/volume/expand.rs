@@ -23,7 +23,7 @@ pub(in crate::node) fn expand(host: &dyn Host, volume: &VolumeId, path: &Path, b
         return Err(Fault::Reconnecting);
     }
     let mut disk = session::wait_for(host, &format!("the disk to reach {bytes} bytes"), || {
-        host.rescan(disk)?;
+        host.rescan(current, disk)?;
         Ok(session::disk(host, volume, &current.user)?.filter(|disk| disk.volume_bytes() >= bytes))
     })?;
     if let Some(below) = &disk.ciphertext {

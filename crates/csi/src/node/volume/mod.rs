@@ -6,6 +6,7 @@
 pub(super) mod expand;
 mod format;
 pub(super) mod freeze;
+pub(super) mod multipath;
 pub(super) mod nfs;
 pub(super) mod publish;
 mod session;

@@ -8,10 +8,19 @@ use crate::node::request::VolumeId;
 
 const TIMEOUT: Duration = Duration::from_secs(20);
 
+pub(super) fn wait_for<T>(host: &dyn Host, what: &str, poll: impl FnMut() -> Result<Option<T>>) -> Result<T> {
+    wait_up_to(host, TIMEOUT, what, poll)
+}
+
 /// Polls quickly at first, because the kernel usually needs only milliseconds.
-pub(super) fn wait_for<T>(host: &dyn Host, what: &str, mut poll: impl FnMut() -> Result<Option<T>>) -> Result<T> {
+pub(super) fn wait_up_to<T>(
+    host: &dyn Host,
+    timeout: Duration,
+    what: &str,
+    mut poll: impl FnMut() -> Result<Option<T>>,
+) -> Result<T> {
     let mut waited = Duration::ZERO;
-    while waited < TIMEOUT {
+    while waited < timeout {
         if let Some(value) = poll()? {
             return Ok(value);
         }
@@ -23,11 +32,7 @@ pub(super) fn wait_for<T>(host: &dyn Host, what: &str, mut poll: impl FnMut() ->
 }
 
 pub(super) fn disk(host: &dyn Host, volume: &VolumeId, user: &str) -> Result<Option<Disk>> {
-    Ok(host
-        .sessions(Some(&volume.iqn()))?
-        .into_iter()
-        .find(|session| session.user == user)
-        .and_then(|session| session.disk))
+    Ok(host.sessions(Some(volume))?.into_iter().find(|session| session.user == user).and_then(|session| session.disk))
 }
 
 /// Returns once the session is gone, and with it any writes that it had queued.
@@ -35,11 +40,18 @@ pub(super) fn end(host: &dyn Host, session: &Session) -> Result<()> {
     if let Some(view) = session.disk.as_ref().and_then(|disk| disk.view.as_ref()) {
         host.delete_view(view)?;
     }
-    if let Some(volume) = VolumeId::from_iqn(&session.iqn) {
-        host.lock(&volume)?;
-    }
+    host.lock(&session.volume)?;
     host.logout(session)?;
-    wait_for(host, "the iSCSI logout", || {
-        Ok(host.sessions(Some(&session.iqn))?.iter().all(|other| other.id != session.id).then_some(()))
+    wait_for(host, "the logout", || {
+        Ok(host.sessions(Some(&session.volume))?.iter().all(|other| !other.is_same(session)).then_some(()))
     })
+}
+
+/// An NVMe volume can have an iSCSI node record too, from before its protocol changed.
+pub(super) fn delete_record(host: &dyn Host, volume: &VolumeId) -> Result<()> {
+    match host.delete_node_record(&volume.iqn()) {
+        // The sweep removes the record, if there is one, when iscsid is back.
+        Err(Fault::NoIscsid | Fault::NoIscsiadm) => Ok(()),
+        result => result,
+    }
 }

@@ -6,7 +6,7 @@ use ballast_share::handle::is_server_user;
 use tracing::warn;
 
 use super::state::{State, unmount_all};
-use super::{expand, format, session, sweep, unlock};
+use super::{expand, format, multipath, session, sweep, unlock};
 use crate::content::Content;
 use crate::node::catalog::{Catalog, Entry};
 use crate::node::error::{Fault, Result};
@@ -47,14 +47,14 @@ pub(in crate::node) fn stage(host: &dyn Host, catalog: &dyn Catalog, request: &S
 fn examine<'a>(host: &dyn Host, state: &'a State, request: &Stage) -> Result<Finding<'a>> {
     let staged = state.mount_at(&request.path)?;
     if state.sessions.iter().any(|session| session.user != request.attachment.chap_user) {
-        return Ok(Finding::Stale("the iSCSI session belongs to a revoked attachment"));
+        return Ok(Finding::Stale("the session belongs to a revoked attachment"));
     }
     let Some(mount) = staged.or_else(|| state.publication(&request.path)) else {
         let usable = state
             .sessions
             .iter()
             .all(|session| session.logged_in && session.disk.as_ref().is_some_and(|disk| !disk.offline));
-        return Ok(if usable { Finding::Incomplete } else { Finding::Stale("the iSCSI session has no working disk") });
+        return Ok(if usable { Finding::Incomplete } else { Finding::Stale("the session has no working disk") });
     };
     if let Some(reason) = state.damage(host, mount) {
         return Ok(Finding::Stale(reason));
@@ -143,17 +143,21 @@ fn fill_disk(host: &dyn Host, request: &Stage, disk: &Disk) -> Result<()> {
 /// Whether the volume's session was staged under its other handle. A repeated unstage of an NFS mount
 /// finds nothing to unmount, and must not end the session of a server on the same node.
 pub(in crate::node) fn is_staged_otherwise(host: &dyn Host, volume: &VolumeId, is_server: bool) -> Result<bool> {
-    let sessions = host.sessions(Some(&volume.iqn()))?;
+    let sessions = host.sessions(Some(volume))?;
     Ok(sessions.iter().any(|session| session.is_csi() && is_server_user(&session.user) != is_server))
 }
 
 /// Like [`unstage`], but first ends a session that was revoked, as after a failover. Unmounting would
 /// wait for that session's queued writes until it times out, and the periodic sweep could not get in.
 pub(in crate::node) fn release(host: &dyn Host, catalog: &dyn Catalog, volume: &VolumeId, path: &Path) -> Result<()> {
-    if host.sessions(Some(&volume.iqn()))?.iter().any(|session| !session.logged_in)
+    if host.sessions(Some(volume))?.iter().any(|session| !session.logged_in)
         && let Err(error) = sweep::sweep(host, catalog, volume)
     {
         warn!(volume = volume.as_str(), %error, "cannot check whether the attachment was revoked");
+    }
+    let state = State::observe(host, volume)?;
+    if state.publication(path).is_none() && state.mounts().next().is_some() {
+        multipath::end_if_stranded(host, volume)?;
     }
     unstage(host, volume, path)
 }
@@ -184,9 +188,5 @@ fn unstage(host: &dyn Host, volume: &VolumeId, path: &Path) -> Result<()> {
     if has_in_tree_session {
         return Ok(());
     }
-    match host.delete_node_record(&volume.iqn()) {
-        // The sweep removes the record, if there is one, when iscsid is back.
-        Err(Fault::NoIscsid | Fault::NoIscsiadm) => Ok(()),
-        result => result,
-    }
+    session::delete_record(host, volume)
 }

@@ -13,7 +13,7 @@ pub(super) struct State {
 
 impl State {
     pub(super) fn observe(host: &dyn Host, volume: &VolumeId) -> Result<Self> {
-        Ok(Self { sessions: host.sessions(Some(&volume.iqn()))?, mounts: host.mounts()? })
+        Ok(Self { sessions: host.sessions(Some(volume))?, mounts: host.mounts()? })
     }
 
     pub(super) fn backing(&self, mount: &Mount) -> Option<(&Session, &Disk)> {

@@ -26,5 +26,5 @@ pub(in crate::node) fn stats(host: &dyn Host, volume: &VolumeId, path: &Path) ->
         (Usage { total: backing.map_or(0, |(_, disk)| disk.bytes), ..Usage::default() }, None)
     };
     let disconnected = backing.is_some_and(|(session, _)| !session.logged_in);
-    Ok(Stats { bytes, inodes, problem: damage.or(disconnected.then_some("the iSCSI session is disconnected")) })
+    Ok(Stats { bytes, inodes, problem: damage.or(disconnected.then_some("the session is disconnected")) })
 }

@@ -1,4 +1,4 @@
-//! Removes sessions and node records that outlived their attachment. iscsid would retry them forever.
+//! Removes sessions and node records that outlived their attachment. The initiator would retry them forever.
 
 use std::collections::BTreeSet;
 
@@ -17,9 +17,11 @@ fn is_suspect(session: &Session) -> bool {
 /// Volumes to [`sweep`], and the result of listing node records. That step may run iscsiadm, so it
 /// is optional, and its failure does not hide orphaned sessions.
 pub(in crate::node) fn candidates(host: &dyn Host, with_records: bool) -> Result<(BTreeSet<VolumeId>, Result<()>)> {
-    let mut iqns: Vec<_> = host.sessions(None)?.into_iter().filter(is_suspect).map(|session| session.iqn).collect();
-    let listed = if with_records { host.node_records().map(|records| iqns.extend(records)) } else { Ok(()) };
-    Ok((iqns.iter().filter_map(|iqn| VolumeId::from_iqn(iqn)).collect(), listed))
+    let suspects = host.sessions(None)?.into_iter().filter(is_suspect);
+    let mut volumes: BTreeSet<_> = suspects.map(|session| session.volume).collect();
+    let records = if with_records { host.node_records() } else { Ok(Vec::new()) };
+    let listed = records.map(|iqns| volumes.extend(iqns.iter().filter_map(|iqn| VolumeId::from_target(iqn))));
+    Ok((volumes, listed))
 }
 
 /// Mounts are left to the kubelet. After the logout their I/O fails at once, so their pods can exit.
@@ -36,5 +38,5 @@ pub(in crate::node) fn sweep(host: &dyn Host, catalog: &dyn Catalog, volume: &Vo
         tracing::warn!(volume = volume.as_str(), "logging out of a revoked attachment");
         session::end(host, orphan)?;
     }
-    host.delete_node_record(&volume.iqn())
+    session::delete_record(host, volume)
 }

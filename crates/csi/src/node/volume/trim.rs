@@ -24,10 +24,8 @@ pub(in crate::node) enum Progress {
 pub(in crate::node) fn candidates(host: &dyn Host) -> Result<Vec<VolumeId>> {
     let mut volumes = Vec::new();
     for session in host.sessions(None)? {
-        if let Some(volume) = VolumeId::from_iqn(&session.iqn).filter(|_| session.is_csi())
-            && writable_mount(&State::observe(host, &volume)?).is_some()
-        {
-            volumes.push(volume);
+        if session.is_csi() && writable_mount(&State::observe(host, &session.volume)?).is_some() {
+            volumes.push(session.volume);
         }
     }
     Ok(volumes)
