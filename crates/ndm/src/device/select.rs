@@ -62,11 +62,16 @@ fn built_in_exclusion(tree: &Tree, block: &Block) -> Option<String> {
     if let Some(holder) = disk.holders.iter().filter_map(|holder| tree.blocks.get(holder)).find(|b| is_multipath(b)) {
         return Some(format!("one of the paths of {}", path(&holder.name)));
     }
-    let hardware = Hardware::of(tree, block);
-    if hardware.vendor.eq_ignore_ascii_case(OWN_VENDOR) {
+    if tree.disks_of(&block.name).iter().filter_map(|name| tree.blocks.get(name)).any(|disk| is_own_volume(tree, disk))
+    {
         return Some("a Ballast volume".to_owned());
     }
     None
+}
+
+/// NVMe has no vendor name. The kernel's model counts, because udev may not have seen the disk yet.
+fn is_own_volume(tree: &Tree, disk: &Block) -> bool {
+    disk.model.trim() == ballast_api::nvme::MODEL || Hardware::of(tree, disk).vendor.eq_ignore_ascii_case(OWN_VENDOR)
 }
 
 fn configured_exclusion(tree: &Tree, block: &Block, config: &Config, os: &BTreeSet<String>) -> Option<String> {
