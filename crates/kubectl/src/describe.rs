@@ -2,6 +2,7 @@
 
 use std::cmp::Reverse;
 
+use ballast_api::Frontend;
 use ballast_overview::Overview;
 use ballast_overview::kubernetes::{Collector, NfsServer, ReplicaIds};
 use ballast_overview::model::{Backup, Event, Gap, Pool, Replica, State, Volume};
@@ -26,6 +27,7 @@ pub(crate) struct VolumeDescription<'a> {
     pods: Option<Vec<User>>,
     /// In the order of the volume's replicas.
     replica_ids: Vec<Option<u64>>,
+    protocol: Frontend,
     #[serde(skip_serializing_if = "Option::is_none")]
     nfs_server: Option<NfsServer>,
     eta_seconds: Option<u64>,
@@ -73,6 +75,7 @@ pub(crate) async fn volume<'a>(
         volume,
         pods: users.map(|users| users.of(volume).to_vec()),
         replica_ids: volume.replicas.iter().map(|replica| ids.get(volume, replica)).collect(),
+        protocol: collector.protocol(&volume.name),
         nfs_server: collector.nfs_server(&volume.name),
         eta_seconds: lists::eta_seconds(volume),
         backups: overview.backups.iter().filter(is_own).cloned().collect(),
@@ -145,6 +148,7 @@ pub(crate) fn volume_text(found: &VolumeDescription<'_>) -> String {
     head.row(["Volume:", &volume.name]);
     head.row(["Used by:", &or_dash(found.pods.as_deref().map(pods_text))]);
     head.row(["Size:", &format!("{}, {} used", size(volume.size_bytes), size(volume.used_bytes))]);
+    head.row(["Protocol:", &found.protocol.to_string()]);
     head.row(["Replicas:", &format!("{} healthy", lists::replica_count(volume))]);
     if let Some(server) = &found.nfs_server {
         head.row(["NFS server:", &server.to_string()]);

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, HashMap};
 use std::error::Error;
 
+use ballast_api::Frontend;
 use ballast_api::k8s::class::{csi, in_tree};
 use ballast_api::k8s::{config, labels};
 use ballast_overview::kubernetes::{DRIVER, FetchError};
@@ -10,7 +11,7 @@ use ballast_overview::model::{Health, State};
 use k8s_openapi::api::storage::v1::StorageClass;
 use serde_json::Value;
 
-use super::{Check, Facts, Finding, Verdict, check, items, name, string};
+use super::{Check, Facts, Finding, Listed, Verdict, check, items, name, string};
 use crate::version::{OLDEST_KUBERNETES, major_minor, too_old};
 
 const IN_TREE: &str = "openebs.io/provisioner-iscsi";
@@ -129,6 +130,20 @@ fn read_class(class: &Value) -> Result<(String, u32), Box<dyn Error>> {
         let settings = config::check::volume(&in_tree::settings(&class, &BTreeMap::new())?.config)?;
         Ok((settings.storage_pool_claim, settings.replica_count))
     }
+}
+
+/// The protocols of Ballast's StorageClasses.
+pub(super) fn protocols(classes: &Listed) -> Vec<Frontend> {
+    classes.iter().flatten().filter_map(protocol).collect()
+}
+
+fn protocol(class: &Value) -> Option<Frontend> {
+    if class["provisioner"] != DRIVER {
+        return (class["provisioner"] == IN_TREE).then_some(Frontend::Iscsi);
+    }
+    let all: HashMap<String, String> = serde_json::from_value(class["parameters"].clone()).ok()?;
+    let setting = csi::Parameters::parse(&all).ok()?.settings.into_iter().find(|(key, _)| *key == config::PROTOCOL);
+    setting.map_or(Some(Frontend::Iscsi), |(_, value)| value.parse().ok())
 }
 
 /// Whether a StorageClass is valid, and has enough healthy pools for a new volume.

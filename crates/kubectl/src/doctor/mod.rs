@@ -3,6 +3,9 @@
 mod cluster;
 mod nodes;
 
+use std::collections::HashSet;
+
+use ballast_api::Frontend;
 use ballast_overview::Overview;
 use ballast_overview::kubernetes::{COMPONENT, Collector, Detail, FetchError, PART_OF, Query, SNAPSHOT_API};
 use ballast_overview::model::{Event, Gap};
@@ -52,6 +55,9 @@ struct Facts {
     csi_nodes: Listed,
     plugins: Listed,
     iscsi_events: Listed<Event>,
+    nvme_events: Listed<Event>,
+    /// Those of the classes and volumes; iSCSI if there are none.
+    protocols: HashSet<Frontend>,
 }
 
 impl Facts {
@@ -76,14 +82,20 @@ pub(crate) async fn run(collector: &Collector) -> Vec<Check> {
         storage("storageclasses"),
         fetcher.list(Query::ballast("cstorpools")),
     );
-    let (snapshot_classes, deployments, nodes, csi_nodes, plugins, iscsi_events) = tokio::join!(
+    let (snapshot_classes, deployments, nodes, csi_nodes, plugins, iscsi_events, nvme_events) = tokio::join!(
         fetcher.list(Query::new(SNAPSHOT_API, "volumesnapshotclasses")),
         fetcher.list(others),
         fetcher.list(Query::new("v1", "nodes")),
         storage("csinodes"),
         fetcher.list(plugins.labels(&format!("{PART_OF},{COMPONENT}=csi-node"))),
         collector.events(None, "reason=ISCSIUnavailable"),
+        collector.events(None, "reason=NVMeUnavailable"),
     );
+    let mut protocols: HashSet<Frontend> = overview.volumes.iter().map(|one| collector.protocol(&one.name)).collect();
+    protocols.extend(cluster::protocols(&classes));
+    if protocols.is_empty() {
+        protocols.insert(Frontend::Iscsi);
+    }
     let facts = Facts {
         overview,
         namespace: collector.namespace().to_owned(),
@@ -98,6 +110,8 @@ pub(crate) async fn run(collector: &Collector) -> Vec<Check> {
         csi_nodes,
         plugins,
         iscsi_events,
+        nvme_events,
+        protocols,
     };
     let mut checks = cluster::checks(&facts);
     checks.extend(nodes::checks(&facts));
@@ -146,7 +160,9 @@ pub(crate) fn text(checks: &[Check]) -> String {
         };
         table.row([result, &check.name, &check.detail]);
     }
-    format!("{table}\nNot visible from the API server: the iscsi_tcp module, and multipathd's blacklist.\n")
+    format!(
+        "{table}\nNot visible from the API server: the iscsi_tcp and nvme-tcp modules, and multipathd's blacklist.\n"
+    )
 }
 
 /// A check that could not be made is not a success.

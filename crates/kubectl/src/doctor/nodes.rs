@@ -1,5 +1,6 @@
 //! The checks of each node: whether its pods can mount volumes.
 
+use ballast_api::Frontend;
 use ballast_overview::kubernetes::{DRIVER, FetchError};
 use serde_json::Value;
 
@@ -8,7 +9,9 @@ use crate::text::units::age;
 use crate::version::major_minor;
 
 const OLDEST_KERNEL: (u32, u32) = (4, 18);
-/// The node plugin repeats its warning about every five minutes while iscsid is missing.
+/// The first with NVMe authentication. An older kernel may have a backport.
+const OLDEST_NVME_KERNEL: (u32, u32) = (6, 0);
+/// The node plugin repeats its warning about every five minutes while an initiator is missing.
 const EVENT_LIFETIME_MS: u64 = 7 * 60 * 1000;
 
 pub(super) fn checks(facts: &Facts) -> Vec<Check> {
@@ -28,8 +31,11 @@ fn node(node: &Value, facts: &Facts) -> Finding {
     }
     let release = string(&info["kernelVersion"]);
     let kernel = match major_minor(release) {
-        Some(found) if found >= OLDEST_KERNEL => (Verdict::Ok, format!("Linux {release}")),
-        Some(_) => (Verdict::Failed, format!("Linux {release} is older than 4.18")),
+        Some(found) if found < OLDEST_KERNEL => (Verdict::Failed, format!("Linux {release} is older than 4.18")),
+        Some(found) if found < OLDEST_NVME_KERNEL && facts.protocols.contains(&Frontend::Nvme) => {
+            (Verdict::Warning, format!("Linux {release} is older than 6.0, and may lack NVMe authentication"))
+        }
+        Some(_) => (Verdict::Ok, format!("Linux {release}")),
         None => (Verdict::Unknown, format!("cannot read the kernel version {release:?}")),
     };
     let plugin = plugin(name(node), facts).unwrap_or_else(|error| (Verdict::Unknown, error.to_string()));
@@ -57,9 +63,17 @@ fn plugin<'a>(node: &str, facts: &'a Facts) -> Result<Finding, &'a FetchError> {
         return Ok((Verdict::Failed, detail));
     }
     let now_ms = facts.overview.collected_ms;
-    let newest = facts.iscsi_events.as_deref()?.iter().find(|event| event.kind == "Node" && event.object == node);
-    Ok(match newest.filter(|event| event.time_ms.is_none_or(|time| now_ms.saturating_sub(time) < EVENT_LIFETIME_MS)) {
-        Some(event) => (Verdict::Failed, format!("{} (reported {} ago)", event.message, age(event.time_ms, now_ms))),
-        None => (Verdict::Ok, String::from("the CSI node plugin is registered, and reports no iscsid fault")),
-    })
+    let mut faults = Vec::new();
+    for (protocol, events) in [(Frontend::Iscsi, &facts.iscsi_events), (Frontend::Nvme, &facts.nvme_events)] {
+        if facts.protocols.contains(&protocol)
+            && let Some(newest) = events.as_deref()?.iter().find(|event| event.kind == "Node" && event.object == node)
+            && newest.time_ms.is_none_or(|time| now_ms.saturating_sub(time) < EVENT_LIFETIME_MS)
+        {
+            faults.push(format!("{} (reported {} ago)", newest.message, age(newest.time_ms, now_ms)));
+        }
+    }
+    if faults.is_empty() {
+        return Ok((Verdict::Ok, String::from("the CSI node plugin is registered, and reports no initiator fault")));
+    }
+    Ok((Verdict::Failed, faults.join("; ")))
 }

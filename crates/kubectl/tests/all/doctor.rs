@@ -83,3 +83,26 @@ async fn a_check_without_facts_does_not_pass() {
     assert_has(&findings(&cluster).await.join("\n"), &parts);
     assert_has(&cluster.run("doctor").await.unwrap().failure.unwrap(), &["3 are unknown"]);
 }
+
+#[tokio::test]
+async fn nodes_need_only_the_protocols_of_the_classes_and_volumes() {
+    let cluster = Cluster::new().await;
+    cluster.put("v1", "Node", "node1", json!({"status": {"nodeInfo": {"kernelVersion": "5.15.0"}}})).await;
+    let mut event = iscsi_event("node2", 10);
+    event["reason"] = json!("NVMeUnavailable");
+    event["message"] = json!("no nvme-tcp");
+    cluster.put("v1", "Event", "default/nvme", event).await;
+    cluster.put("v1", "Event", "default/iscsi", iscsi_event("node3", 10)).await;
+    assert_eq!(findings(&cluster).await.len(), 1);
+
+    cluster.put(STORAGE, "StorageClass", "fast", json!({"parameters": {"protocol": "nvme"}})).await;
+    let expected = ["node1 warning: Linux 5.15.0 is older than 6.0", "no nvme-tcp", "iscsid is not running"];
+    assert_has(&findings(&cluster).await.join("\n"), &expected);
+
+    let spec = json!({"spec": {"iqn": "nqn.2016-09.com.openebs.cstor:pvc-1"}});
+    cluster.put(BALLAST, "CStorVolume", "storage/pvc-1", spec).await;
+    let found = findings(&cluster).await;
+    assert_has(&found.join("\n"), &expected[..2]);
+    assert_eq!(found.len(), 2, "{found:?}");
+    assert_has(&cluster.words("describe volume data").await, &["Protocol: nvme"]);
+}

@@ -15,6 +15,7 @@ mod volumes;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
+use ballast_api::Frontend;
 use ballast_api::k8s::labels;
 use ballast_api::rewind::{STATUS_ANNOTATION, Window};
 pub use ballast_share::records::Server as NfsServer;
@@ -70,13 +71,23 @@ pub struct Collector {
     windows: Arc<Mutex<BTreeMap<String, Window>>>,
     /// Likewise.
     servers: Arc<Mutex<BTreeMap<String, NfsServer>>>,
+    /// Likewise.
+    protocols: Arc<Mutex<BTreeMap<String, Frontend>>>,
 }
 
 impl Collector {
     /// `cluster` is a name for display, and `namespace` is where Ballast is installed; see [`locate`].
     pub fn new(fetcher: Fetcher, cluster: &str, namespace: &str) -> Self {
         let (cluster, namespace) = (cluster.to_owned(), namespace.to_owned());
-        Self { fetcher, cluster, namespace, flags: Flags::default(), windows: Arc::default(), servers: Arc::default() }
+        Self {
+            fetcher,
+            cluster,
+            namespace,
+            flags: Flags::default(),
+            windows: Arc::default(),
+            servers: Arc::default(),
+            protocols: Arc::default(),
+        }
     }
 
     /// Adds `flags` to the commands that an overview suggests.
@@ -121,7 +132,14 @@ impl Collector {
         self.servers.lock().unwrap_or_else(PoisonError::into_inner).get(volume).cloned()
     }
 
-    fn record_annotations(&self, volumes: &[objects::Volume]) {
+    /// The protocol that a volume has in effect, as of the last overview.
+    pub fn protocol(&self, volume: &str) -> Frontend {
+        self.protocols.lock().unwrap_or_else(PoisonError::into_inner).get(volume).copied().unwrap_or_default()
+    }
+
+    fn record_details(&self, volumes: &[objects::Volume]) {
+        let protocols = volumes.iter().map(|one| (one.metadata.name.clone(), Frontend::of_name(&one.spec.iqn)));
+        *self.protocols.lock().unwrap_or_else(PoisonError::into_inner) = protocols.collect();
         let servers = volumes.iter().filter_map(|one| Some((one.metadata.name.clone(), volumes::nfs_server(one)?)));
         *self.servers.lock().unwrap_or_else(PoisonError::into_inner) = servers.collect();
         let windows = volumes.iter().filter_map(|objects::Volume { metadata, .. }| {
@@ -171,7 +189,7 @@ impl Collector {
             events,
         );
         let ((volumes, replicas, persistent_volumes), (snapshots, contents)) = (volumes, snapshots);
-        volumes.iter().for_each(|volumes| self.record_annotations(volumes));
+        volumes.iter().for_each(|volumes| self.record_details(volumes));
         let ids = ReplicaIds::of(replicas.as_deref().unwrap_or_default());
         let seen = Seen {
             volumes,

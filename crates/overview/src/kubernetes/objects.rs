@@ -49,6 +49,7 @@ pub(super) type Content = Object<SnapshotSpec, ContentStatus>;
 pub(super) struct VolumeSpec {
     pub(super) capacity: String,
     pub(super) replication_factor: u32,
+    pub(super) iqn: String,
 }
 
 #[derive(Debug, Default, Deserialize)]
