@@ -126,10 +126,10 @@ nothing_is_left_of_volumes() {
 }
 
 # kill -9 of the process of a pod's only container, on the pod's node.
-kill_process_of() { # pod
+kill_process_of() { # pod [another signal]
   local at
   at=$(kubectl -n $SPACE get pod "$1" -o 'jsonpath={.spec.nodeName} {.status.containerStatuses[0].containerID}')
-  node_exec "${at% *}" ctr --address /run/containerd/containerd.sock --namespace k8s.io tasks kill --signal 9 "${at#* containerd://}"
+  node_exec "${at% *}" ctr --address /run/containerd/containerd.sock --namespace k8s.io tasks kill --signal "${2:-9}" "${at#* containerd://}"
 }
 pod_of() { # selector
   kubectl -n $SPACE get pods -l "$1" -o json |

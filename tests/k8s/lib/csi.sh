@@ -17,6 +17,7 @@ readonly CSI_POOLS=${CSI_POOLS:-csi}
 readonly CSI_OWNER_LABEL=ballast.test/scenario
 CSI_POOL_COUNT=$(wc -w <<<"$NODES")
 readonly CSI_POOL_COUNT CSI_REPLICAS=$((CSI_POOL_COUNT < 3 ? 1 : 3))
+if [ -e "$BIN/nvme-only" ]; then readonly CSI_PROTOCOL=nvme; else readonly CSI_PROTOCOL=iscsi; fi
 
 # ---- setup and teardown ----
 
@@ -29,6 +30,7 @@ csi_begin() { # namespace [helm option...]
     exit
   fi
   : >"$SCRATCH/volumes"
+  [ $CSI_PROTOCOL = iscsi ] || check "no guest runs iscsid" csi_nodes_lack_iscsid
   if ! helm status openebs --namespace "$SPACE" >/dev/null 2>&1; then
     check "the chart installs" install_ballast --set ndm.sparse.size=$((8 << 30)) "$@"
     csi_installed_chart=1
@@ -47,7 +49,7 @@ csi_begin() { # namespace [helm option...]
 csi_end() {
   check "pods, claims and snapshots are deleted" csi_delete_workloads
   eventually 180 "no object is left" csi_no_object_is_left
-  eventually 60 "no iSCSI login, node record or mount is left" csi_nodes_are_clean
+  eventually 60 "no session, controller, node record or mount is left" csi_nodes_are_clean
   if [ -n "$csi_created_pools" ] && [ -z "${CSI_KEEP:-}" ]; then
     eventually 120 "no replica or allocated block is left" prints "$csi_usage_before" csi_pool_usage
     check "the pools are deleted" kubectl -n "$SPACE" delete cstorpoolcluster "$CSI_POOLS" --timeout=120s
@@ -80,6 +82,10 @@ csi_nodes_are_registered() {
     kubectl get csinode "$node" -o 'jsonpath={.spec.drivers[*].name}' | grep -F $CSI_DRIVER || return 1
   done
 }
+csi_nodes_lack_iscsid() {
+  local node
+  for node in $UML_NODES; do node_exec "$node" sh -c '! pgrep -x iscsid' || return 1; done
+}
 
 # Shared volumes need this before their first pod.
 csi_load_nfs_image() {
@@ -109,7 +115,8 @@ csi_nodes_are_clean() {
     printf %s "$volume:nfs" | sha256sum | cut -d' ' -f1
   done >"$SCRATCH/traces"
   for node in $UML_NODES; do
-    found=$(node_exec "$node" sh -c 'iscsiadm -m session; iscsiadm -m node; ls /var/lib/kubelet/plugins/*/nfs 2>&1; cat /proc/mounts') || return 1
+    found=$(node_exec "$node" sh -c 'iscsiadm -m session; iscsiadm -m node; cat /sys/class/nvme/*/subsysnqn
+      ls /var/lib/kubelet/plugins/*/nfs 2>&1; cat /proc/mounts') || return 1
     if grep -F -f "$SCRATCH/traces" <<<"$found"; then return 1; fi
   done
 }
@@ -171,6 +178,7 @@ csi_pool_cluster() {
 }
 
 csi_class() { # name [parameter...]; REPLICAS overrides the replica count
+  [ $CSI_PROTOCOL = iscsi ] || set -- "$@" "protocol: $CSI_PROTOCOL"
   cat <<YAML
 ---
 apiVersion: storage.k8s.io/v1

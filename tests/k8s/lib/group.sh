@@ -72,6 +72,10 @@ group_on_new_cluster() { # cluster index...
   [ ! -e "$BIN/csi-sanity" ] || image_provide_sidecars || abandon "no images of the CSI sidecars"
   for image in pause busybox; do image_provide $image || abandon "no image $image"; done
   image_provide_ballast "$ballast" "$BALLAST_IMAGE" || abandon "no image of $ballast"
+  if [ "$protocol" = nvme ]; then
+    uml_provide_nvme || abandon "cannot copy the NVMe modules"
+    touch "$BIN/nvme-only"
+  fi
   cluster_up || abandon "the cluster does not come up"
   run_scenarios "${@:2}"
 }

@@ -43,6 +43,13 @@ uml_lacking() {
   [ -e /dev/net/tun ] || echo "no /dev/net/tun here (the guest's network needs it)"
 }
 
+# Puts the NVMe modules where lib/inside/nvme.sh finds them.
+uml_provide_nvme() {
+  local modules
+  modules=$("$K8S_DIR/../../scripts/uml-nvme.sh") && cp "$modules"/nvme-*.ko "$BIN/"
+}
+uml_load_nvme() { uml_provide_nvme && uml_exec "$1" bash /run/ballast-k8s/lib/nvme.sh; } # node
+
 # The command's output and errors come together; its input is empty. The last line says how it ended.
 uml_exec() { # node command...
   local node=$1 answer status

@@ -42,8 +42,6 @@ has_every_acknowledged_write() { # claim
 write_marker() { in_pod "$1" "echo $2 | dd of=/data/counter bs=4096 oflag=direct conv=sync,notrunc,fsync"; }
 write_files() { in_pod "$1" 'cd /data; head -c 200000 /dev/urandom | tee new-1 new-2 >new-3; md5sum new-* >sums; sync -f .'; }
 
-refusals() { grep -c "failed to authenticate with target $IQN_PREFIX$(volume_of "$1")" "$STATE/$NODE/log/iscsid.log" || true; }
-refusals_exceed() { [ "$(refusals "$1")" -gt "$2" ]; }
 check_fence() { # claim description
   eventually 90 "$1: $2 refuses the old node's login" refusals_exceed "$1" "$(refusals "$1")"
   expect "$1: no late write has landed" fenced counter_in "new-$1"
@@ -82,7 +80,7 @@ for claim in "${CLAIMS[@]}"; do check "$claim: a writer on $NODE" apply writer_p
 for claim in "${CLAIMS[@]}"; do
   eventually 240 "$claim: the writer runs" pod_is_ready "$NS" "old-$claim"
   eventually 60 "$claim: it writes" has_written_past "$claim" 2
-  check "$claim: its writes will stay queued while it is disconnected" on_node "echo 3600 >$(session_of "$claim")/recovery_tmo"
+  check "$claim: its writes will stay queued while it is disconnected" keep_writes_queued "$claim"
 done
 
 check "$NODE loses its kubelet" service_stop $NODE kubelet

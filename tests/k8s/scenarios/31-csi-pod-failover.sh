@@ -10,6 +10,7 @@
 source "$K8S_LIB/scenario.sh"
 source "$K8S_LIB/ballast.sh"
 source "$K8S_LIB/csi.sh"
+source "$K8S_LIB/csi-node.sh"
 source "$K8S_DIR/workloads/clients.sh"
 
 if [[ $UML_NODES != *uml2* ]] || [ "$NODE_GRACE $EVICT_AFTER" != '50 300' ] || ! conda_client >/dev/null; then
@@ -92,7 +93,7 @@ signal_stamp() { node_exec "$1" pkill "-$2" -f '^sh -c while sleep 1'; } # node 
 saw_no_error() { ! node_exec "$1" dmesg | tail -n "+$2" | grep -iE 'ext4-fs.*error|I/O error|aborted journal'; } # node first-line
 # A running kubelet would unstage the volume on its return, before the queued writes are tried.
 cut_off() { service_stop "$1" kubelet && node_cut "$1"; }
-login_is_refused() { grep -F "failed to authenticate with target" "$STATE/$1/log/iscsid.log"; }
+login_is_refused() { NODE=$1 refusals_exceed $CLAIM 0; } # node
 
 csi_begin csi-failover
 check "the client is installed" database_client_install
@@ -119,8 +120,7 @@ check "the kubelet returns" service_start "$node" kubelet
 check "the node is ready" node_wait_ready "$node"
 expect "the pod was not deleted" "$uid" pod_field .metadata.uid
 
-check "its writes will stay queued while it is disconnected" \
-  node_exec "$node" sh -c 'echo 3600 | tee /sys/class/iscsi_session/*/recovery_tmo'
+NODE=$node check "its writes will stay queued while it is disconnected" keep_writes_queued $CLAIM
 fail_over "is cut off" cut_off
 new=$(pod_field .spec.nodeName)
 check "the new pod stops stamping" signal_stamp "$new" STOP

@@ -68,7 +68,7 @@ mkdir -p /run/udev/rules.d
 for rules in /lib/udev/rules.d/*{net,systemd}*; do ln -sf /dev/null "/run/udev/rules.d/${rules##*/}"; done
 /lib/systemd/systemd-udevd --daemon
 udevadm trigger --action=add
-keep iscsid iscsid --foreground
+if [ -e "$HERE/bin/nvme-only" ]; then bash "$HERE/lib/nvme.sh"; else keep iscsid iscsid --foreground; fi
 
 # Runs what it is sent and says how that ended.
 cat >/run/answer <<'ANSWER'
