@@ -312,6 +312,31 @@ fn volume_commands_print_their_results_as_json() {
     assert!(success && printed.contains("ALLOCATED") && !printed.contains("cstor:demo"), "{printed}");
     let (success, printed) = run(dir, &["volume", "show", "other"]);
     assert!(!success && printed.contains("there is no volume other"), "{printed}");
+    let (success, printed) = run(dir, &["volume", "create", "other", "8Mi", "--protocol", "nvme"]);
+    assert!(!success && printed.contains("--nvme-portal") && !names(&status(dir)).contains(&"other"), "{printed}");
+}
+
+#[test]
+fn commands_show_how_to_attach_an_nvme_volume() {
+    let (temp, portal) = (tempfile::tempdir().unwrap(), free_address());
+    let (dir, image) = (temp.path(), temp.path().join("image"));
+    let _up = up(dir, &free_address(), &["--pools", "1", "--nvme-portal", &portal]);
+    std::fs::write(&image, [1u8; 4096]).unwrap();
+    let import = format!("volume import copy {} --protocol nvme", image.display());
+    let connect = format!("nvme connect -t tcp -a {} -n nqn.2016-09.com.openebs.cstor", portal.replace(':', " -s "));
+    for (line, volume) in [
+        ("volume create db 8Mi --protocol NVMe/TCP", "db"),
+        ("status", "db"),
+        ("volume set demo --protocol nvme", "demo"),
+        ("volume show demo", "demo"),
+        (import.as_str(), "copy"),
+    ] {
+        let (success, printed) = run(dir, &Vec::from_iter(line.split(' ')));
+        assert!(success && printed.contains(&format!("{connect}:{volume} ")), "{line}: {printed}");
+    }
+    wait_healthy(dir);
+    let now = status(dir);
+    assert!(now["nvme_portals"][0] == portal.as_str() && now["volumes"][0]["protocol"] == "nvme", "{now}");
 }
 
 /// The arguments of each example in one section of the help's examples.
@@ -335,7 +360,8 @@ fn the_local_examples_in_the_help_run() {
         assert!(output.status.success(), "ballast {line}: {output:?}");
     };
 
-    let mut cluster = up(&data, &free_address(), &Vec::from_iter(examples("[up]")[0].split(' ').skip(1)));
+    let line = format!("{} --nvme-portal {}", examples("[up]")[0], free_address());
+    let mut cluster = up(&data, &free_address(), &Vec::from_iter(line.split(' ').skip(1)));
     for line in examples("[running]") {
         wait_healthy(&data);
         match line.strip_suffix("'5 minutes ago'") {

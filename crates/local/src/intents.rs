@@ -1,11 +1,12 @@
-//! Files that record unfinished reverts, searches and group snapshots.
+//! Files that record unfinished reverts, searches and group snapshots, and the volumes' protocols.
 //!
 //! ```text
 //! DIR/reverts/UUID          exists while the volume's revert is unfinished
 //! DIR/searches/UUID         the id of the clone that a search of the volume is checking
 //! DIR/groups/pending.json   the snapshots of unfinished or failed groups, and those that only start a clone
+//! DIR/protocols/UUID        the volume's protocol, unless it is iSCSI
 //! ```
-//! They are not in the registry, because losing that must not expose partial data.
+//! They are not in the registry, because losing that must not expose partial data or rename a volume.
 
 use std::fs::{self, File};
 use std::io;
@@ -13,7 +14,7 @@ use std::marker::PhantomData;
 use std::path::PathBuf;
 
 use ballast_api::control::SnapshotStatus;
-use ballast_api::{SnapshotId, VolumeId};
+use ballast_api::{Frontend, SnapshotId, VolumeId};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -102,6 +103,10 @@ pub(crate) fn revert(dir: &DataDir, volume: VolumeId) -> IntentFile<RevertIntent
 /// A damaged file names no clone.
 pub(crate) fn search(dir: &DataDir, volume: VolumeId) -> IntentFile<Option<VolumeId>> {
     IntentFile::new(dir, "searches", &volume.to_string())
+}
+
+pub(crate) fn frontend(dir: &DataDir, volume: VolumeId) -> IntentFile<Frontend> {
+    IntentFile::new(dir, "protocols", &volume.to_string())
 }
 
 pub(crate) fn pending_snapshots(dir: &DataDir) -> IntentFile<Vec<PendingSnapshot>> {

@@ -7,7 +7,7 @@
 //! protocol                  requests from the CLI to a running `ballast up`
 //! cluster                   the control plane: placement, membership, snapshots, status
 //! supervisor                starts, restarts and stops the pool and target processes
-//! intents                   the records of unfinished reverts and group snapshots
+//! intents                   the records of unfinished reverts and group snapshots, and of protocols
 //! backups                   the backup history, and the markers of incomplete restores
 //! datadir, rpc, parent      the data directory, gRPC clients, the parent-death signal
 //! report, names, size       plain data

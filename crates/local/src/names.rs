@@ -7,9 +7,9 @@
 use std::fmt;
 use std::str::FromStr;
 
+use ballast_api::Frontend;
 use serde::{Deserialize, Serialize};
 
-const IQN_PREFIX: &str = "iqn.2016-09.com.openebs.cstor:";
 const MAX_LEN: usize = 63;
 
 /// A valid volume name.
@@ -46,7 +46,7 @@ impl VolumeName {
 
     /// The iSCSI qualified name under which the target serves the volume.
     pub fn iqn(&self) -> String {
-        format!("{IQN_PREFIX}{}", self.0)
+        Frontend::Iscsi.qualify(&self.0)
     }
 }
 

@@ -15,7 +15,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use ballast_api::{PoolId, VolumeId};
+use ballast_api::{Frontend, PoolId, VolumeId};
 use ballast_rpc::accept::{Acceptor, Limits, Slot};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -222,9 +222,11 @@ enum PrivateRequest {
     FinishRestore { volume: VolumeId },
     VerifyVolume { name: VolumeName },
     DiscardReplica { name: VolumeName, pool: String },
+    CreateWithProtocol { name: VolumeName, bytes: u64, replicas: Option<usize>, protocol: Frontend },
+    SetProtocol { name: VolumeName, protocol: Frontend },
 }
 
-/// `Failed` has the same encoding as in [`Response`], which an older `ballast up` sends.
+/// `Created` and `Failed` have the same encoding as in [`Response`], which an older `ballast up` sends.
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 enum PrivateResponse {
@@ -232,6 +234,8 @@ enum PrivateResponse {
     Restored { served: bool },
     Verified(VerificationReport),
     Discarded,
+    Created { served: bool },
+    ProtocolSet { served: bool },
     Failed { message: String },
 }
 
@@ -282,6 +286,34 @@ pub async fn ask(dir: &DataDir, request: &Request) -> Result<Response, ProtocolE
     match exchange(dir, request, limit).await? {
         Response::Failed { message } => Err(ProtocolError::Failed(message)),
         response => Ok(response),
+    }
+}
+
+/// Creates a volume. Returns whether the target serves it already.
+pub async fn create_volume(
+    dir: &DataDir,
+    name: VolumeName,
+    bytes: u64,
+    replicas: Option<usize>,
+    protocol: Frontend,
+) -> Result<bool, ProtocolError> {
+    // An older `ballast up` knows only the first request. It would ignore a new field in it.
+    let response: PrivateResponse = if protocol == Frontend::Iscsi {
+        exchange(dir, &Request::CreateVolume { name, bytes, replicas }, RESPONSE_TIMEOUT).await?
+    } else {
+        exchange(dir, &PrivateRequest::CreateWithProtocol { name, bytes, replicas, protocol }, RESPONSE_TIMEOUT).await?
+    };
+    match response {
+        PrivateResponse::Created { served } => Ok(served),
+        other => Err(other.into_error()),
+    }
+}
+
+/// Changes the protocol of a volume without sessions. Returns whether the targets were updated already.
+pub async fn set_protocol(dir: &DataDir, name: VolumeName, protocol: Frontend) -> Result<bool, ProtocolError> {
+    match exchange(dir, &PrivateRequest::SetProtocol { name, protocol }, RESPONSE_TIMEOUT).await? {
+        PrivateResponse::ProtocolSet { served } => Ok(served),
+        other => Err(other.into_error()),
     }
 }
 
@@ -336,6 +368,10 @@ pub async fn discard_replica(dir: &DataDir, name: VolumeName, pool: String) -> R
 }
 
 impl PrivateResponse {
+    fn failed(error: impl std::error::Error) -> Self {
+        Self::Failed { message: error.to_string() }
+    }
+
     fn into_error(self) -> ProtocolError {
         match self {
             Self::Failed { message } => ProtocolError::Failed(message),
@@ -448,7 +484,7 @@ async fn handle(request: Request, cluster: &Cluster) -> Response {
             None => Response::Failed { message: String::from("no such pool; see `ballast pool list`") },
         },
         Request::CreateVolume { name, bytes, replicas } => {
-            let created = cluster.create_volume(NewVolume { name, bytes, replicas }).await;
+            let created = cluster.create_volume(NewVolume { name, bytes, replicas }, Frontend::Iscsi).await;
             created.map_or_else(failed, |served| Response::Created { served })
         }
         Request::GrowVolume { name, bytes } => {
@@ -504,11 +540,22 @@ async fn handle_private(request: PrivateRequest, cluster: &Cluster) -> PrivateRe
             Ok(()) => PrivateResponse::Discarded,
             Err(error) => PrivateResponse::Failed { message: error.to_string() },
         }),
+        PrivateRequest::CreateWithProtocol { name, bytes, replicas, protocol } => {
+            if let Err(error) = cluster.require_portal(protocol) {
+                return PrivateResponse::failed(error);
+            }
+            let created = cluster.create_volume(NewVolume { name, bytes, replicas }, protocol).await;
+            created.map(|served| PrivateResponse::Created { served }).map_err(Into::into)
+        }
+        PrivateRequest::SetProtocol { name, protocol } => {
+            let set = cluster.set_frontend(&name, protocol).await;
+            Ok(set.map_or_else(PrivateResponse::failed, |served| PrivateResponse::ProtocolSet { served }))
+        }
         PrivateRequest::FinishRestore { volume } => {
             cluster.finish_restore(volume).await.map(|served| PrivateResponse::Restored { served })
         }
     };
-    result.unwrap_or_else(|error| PrivateResponse::Failed { message: error.to_string() })
+    result.unwrap_or_else(PrivateResponse::failed)
 }
 
 fn encode<T: Serialize>(body: &T) -> Result<Vec<u8>, ProtocolError> {

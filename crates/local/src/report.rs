@@ -6,11 +6,11 @@
 //!
 //! ```text
 //! ballast status -o json
-//! {"portal":"127.0.0.1:3260",
+//! {"portal":"127.0.0.1:3260","nvme_portals":[],
 //!  "data_dir":"/path",
 //!  "processes":[{"name":"pool-0","kind":"pool","pid":123,"state":"running","restarts":0,"last_exit":null}],
 //!  "volumes":[{"name":"demo","id":"uuid","iqn":"iqn...:demo","size_bytes":1073741824,"state":"Healthy",
-//!    "detail":"","target_state":"online","sessions":1,"epoch":3,"tolerated_losses":1,"rewind":null,
+//!    "detail":"","target_state":"online","sessions":1,"epoch":3,"tolerated_losses":1,"rewind":null,"protocol":"iscsi",
 //!    "replicas":[{"pool":"pool-0","replica":1,"role":"leader","applied_index":9,"last_index":9,
 //!                 "allocated_bytes":4096,"mapped_bytes":4096,"shared_bytes":0,"snapshot_bytes":0,"clearing_percent":null,
 //!                 "lag_bytes":0,"lag_ms":0,"detail":""}]}],
@@ -29,6 +29,7 @@ mod rewind;
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::net::SocketAddr;
 
 use serde::{Deserialize, Serialize};
 
@@ -46,6 +47,9 @@ pub struct DetailedStatus {
     /// By pool name: how far its clock is ahead of those of its peers.
     #[serde(default)]
     pub clock_offsets_ms: BTreeMap<String, i64>,
+    /// Where the target and the standby listen for NVMe/TCP.
+    #[serde(default)]
+    pub nvme_portals: Vec<SocketAddr>,
 }
 
 /// The output of `ballast status`.
@@ -122,7 +126,7 @@ pub struct VolumeReport {
     pub name: String,
     /// The volume's UUID.
     pub id: String,
-    /// The volume's iSCSI qualified name.
+    /// The volume's iSCSI qualified name, or its NQN if it uses NVMe/TCP.
     pub iqn: String,
     /// The volume's capacity.
     pub size_bytes: u64,

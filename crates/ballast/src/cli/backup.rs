@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 
+use ballast_api::Frontend;
 use ballast_backup::BackupName;
 use ballast_local::names::VolumeName;
 use clap::{Args, Subcommand};
@@ -60,11 +61,14 @@ pub(crate) struct RestoreArgs {
     #[arg(required_unless_present = "to_file")]
     pub(crate) volume: Option<VolumeName>,
     /// Write a new sparse raw image instead of a volume; this needs no cluster
-    #[arg(long, value_name = "FILE", value_parser = values::image_file(), conflicts_with_all = ["volume", "replicas"])]
+    #[arg(long, value_name = "FILE", value_parser = values::image_file(), conflicts_with_all = ["volume", "replicas", "protocol"])]
     pub(crate) to_file: Option<PathBuf>,
     /// Number of replicas [default: 3, or the number of pools if lower]
     #[arg(long, value_parser = clap::value_parser!(u8).range(1..=5))]
     pub(crate) replicas: Option<u8>,
+    /// Protocol for hosts: iscsi, or nvme for NVMe/TCP [default: iscsi]
+    #[arg(long)]
+    pub(crate) protocol: Option<Frontend>,
     /// Restore what is readable and list the damaged ranges, instead of failing
     #[arg(long)]
     pub(crate) skip_damaged: bool,

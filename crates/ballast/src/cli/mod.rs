@@ -102,7 +102,7 @@ pub(crate) enum Command {
     Dashboard(dashboard::DashboardArgs),
     /// Print a shell completion script
     Completions(completions::CompletionsArgs),
-    /// Run the iSCSI target
+    /// Run the iSCSI and NVMe/TCP target
     #[command(subcommand)]
     Target(TargetCommand),
     #[command(flatten)]

@@ -2,6 +2,7 @@
 
 use std::time::UNIX_EPOCH;
 
+use ballast_api::Frontend;
 use ballast_api::rewind::MAX_WINDOW_SECONDS;
 use ballast_backup::BackupName;
 use ballast_input::text::trim;
@@ -60,10 +61,13 @@ pub(crate) struct RevertedVolumeArgs {
 }
 
 #[derive(Debug, Args)]
-#[command(group = ArgGroup::new("setting").required(true).multiple(true).args(["rewind_window", "rewind_budget"]))]
+#[command(group = ArgGroup::new("setting").required(true).multiple(true).args(["rewind_window", "rewind_budget", "protocol"]))]
 pub(crate) struct VolumeSetArgs {
     /// Volume name
     pub(crate) name: VolumeName,
+    /// Protocol for hosts: iscsi, or nvme for NVMe/TCP; the volume must have no sessions
+    #[arg(long)]
+    pub(crate) protocol: Option<Frontend>,
     #[command(flatten)]
     pub(crate) window: WindowArgs,
     #[command(flatten)]

@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
+use ballast_api::Frontend;
 use ballast_local::names::VolumeName;
 use ballast_local::size::ByteSize;
 use clap::Args;
@@ -29,12 +30,18 @@ pub(crate) struct UpArgs {
     /// Create this volume if it does not exist; repeatable [default: demo=1Gi on the first start]
     #[arg(long = "volume", value_name = "NAME=SIZE")]
     pub(crate) volumes: Vec<VolumeArg>,
+    /// Protocol of the volumes that this start creates: iscsi or nvme [default: iscsi]
+    #[arg(long)]
+    pub(crate) protocol: Option<Frontend>,
     /// Export this volume read-only; repeatable
     #[arg(long, value_name = "NAME")]
     pub(crate) read_only: Vec<VolumeName>,
     /// Listen address of the iSCSI target; repeatable for multipath
     #[arg(long = "portal", default_value = "127.0.0.1:3260", value_name = "ADDRESS:PORT", value_parser = values::address)]
     pub(crate) portals: Vec<SocketAddr>,
+    /// Listen address for NVMe/TCP, for example 127.0.0.1:4420; repeatable [default: disabled]
+    #[arg(long = "nvme-portal", value_name = "ADDRESS:PORT", value_parser = values::address)]
+    pub(crate) nvme_portals: Vec<SocketAddr>,
     /// Directory of CHAP credentials, in the files node.session.auth.username and .password; add
     /// .username_in and .password_in for mutual CHAP, and discovery.sendtargets.auth.* for discovery.
     /// Without this option, initiators are not authenticated
@@ -43,6 +50,9 @@ pub(crate) struct UpArgs {
     /// Run a standby target on this address, which takes over if the first target fails
     #[arg(long, value_name = "ADDRESS:PORT", value_parser = values::address)]
     pub(crate) standby: Option<SocketAddr>,
+    /// Listen address of the standby target for NVMe/TCP; hosts connect to both targets
+    #[arg(long, value_name = "ADDRESS:PORT", value_parser = values::address)]
+    pub(crate) nvme_standby: Option<SocketAddr>,
     #[command(flatten)]
     pub(crate) rules: TargetRules,
     /// Cache for recent writes and small reads, divided among all pools; 0 disables it [default: 1/8 of memory]

@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 
+use ballast_api::Frontend;
 use ballast_local::names::VolumeName;
 use ballast_local::size::ByteSize;
 use clap::{Args, Subcommand};
@@ -29,7 +30,7 @@ pub(crate) enum VolumeCommand {
     Usage(ReadArgs),
     /// Expand a volume online
     Grow(VolumeGrowArgs),
-    /// Change a volume's rewind window
+    /// Change a volume's rewind window or protocol
     Set(VolumeSetArgs),
     /// Return a volume to a snapshot, a backup or a past second, keeping all snapshots; all initiators must be logged out
     Revert(Box<RevertArgs>),
@@ -83,6 +84,9 @@ pub(crate) struct VolumeCreateArgs {
     /// Number of replicas, each in a different pool [default: 3, or the number of pools if lower]
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=5))]
     pub(crate) replicas: Option<u32>,
+    /// Protocol for hosts: iscsi, or nvme for NVMe/TCP [default: iscsi]
+    #[arg(long)]
+    pub(crate) protocol: Option<Frontend>,
     #[command(flatten)]
     pub(crate) window: WindowArgs,
     #[command(flatten)]
@@ -101,6 +105,9 @@ pub(crate) struct VolumeImportArgs {
     /// Number of replicas, each in a different pool [default: 3, or the number of pools if lower]
     #[arg(long, value_parser = clap::value_parser!(u8).range(1..=5))]
     pub(crate) replicas: Option<u8>,
+    /// Protocol for hosts: iscsi, or nvme for NVMe/TCP [default: iscsi]
+    #[arg(long)]
+    pub(crate) protocol: Option<Frontend>,
     /// Copy the bytes even if they look like qcow2, VMDK, VHD, VDI, an archive or compressed data
     #[arg(long)]
     pub(crate) raw: bool,

@@ -1,12 +1,21 @@
 //! The summary that `ballast up` prints when it is ready: addresses and suggested commands.
 
 use std::fmt::Write as _;
+use std::net::SocketAddr;
 use std::path::Path;
 
+use ballast_api::Frontend;
 use ballast_local::report::StatusReport;
 use ballast_local::size::ByteSize;
 
-pub(super) fn address_block(report: &StatusReport, data_dir: &Path, default_dir: bool) -> String {
+use crate::output::nvme;
+
+pub(super) fn address_block(
+    report: &StatusReport,
+    nvme_portals: &[SocketAddr],
+    data_dir: &Path,
+    default_dir: bool,
+) -> String {
     // Use the name as invoked, because the program may not be on the PATH.
     let program = std::env::args().next().unwrap_or_else(|| "ballast".to_owned());
     let portal = &report.portal;
@@ -19,6 +28,9 @@ pub(super) fn address_block(report: &StatusReport, data_dir: &Path, default_dir:
     let (pools, volumes) = (counted(report.pools.len(), "pool"), counted(report.volumes.len(), "volume"));
     line(format!("Ballast is up: {pools}, {volumes}."));
     line(format!("  target   {portal}"));
+    for portal in nvme_portals {
+        line(format!("  nvme     {portal}"));
+    }
     line(format!("  data     {}", data_dir.display()));
     for volume in &report.volumes {
         let size = ByteSize(volume.size_bytes);
@@ -32,7 +44,7 @@ pub(super) fn address_block(report: &StatusReport, data_dir: &Path, default_dir:
     line(String::new());
     line("Next, in another terminal:".to_owned());
     line(format!("  iscsi-ls --show-luns iscsi://{portal}"));
-    let example = report.volumes.first();
+    let example = report.volumes.iter().find(|volume| Frontend::of_name(&volume.iqn) == Frontend::Iscsi);
     if let Some(volume) = example {
         line(format!("  qemu-img info iscsi://{portal}/{}/0", volume.iqn));
     }
@@ -43,6 +55,9 @@ pub(super) fn address_block(report: &StatusReport, data_dir: &Path, default_dir:
     let option = if default_dir { String::new() } else { format!(" --data-dir {}", data_dir.display()) };
     line(format!("  {program} status{option}"));
     line(format!("  {program} volume create NAME SIZE{option}"));
+    if let Some(hint) = nvme::hint(&report.volumes, nvme_portals) {
+        line(format!("\n{hint}"));
+    }
     line(String::new());
     line("Ctrl-C stops Ballast; the data is kept.".to_owned());
     text

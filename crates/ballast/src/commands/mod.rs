@@ -1,5 +1,6 @@
 //! One module per command.
 
+mod access;
 mod address;
 mod backup;
 mod completions;

@@ -4,12 +4,12 @@ use anyhow::bail;
 use ballast_local::cluster::pool_report;
 use ballast_local::datadir::DataDir;
 use ballast_local::protocol::{Request, Response, ask, detailed_status};
-use ballast_local::report::StatusReport;
+use ballast_local::report::{DetailedStatus, StatusReport};
 use ballast_local::rpc::Rpc;
 
 use crate::cli::{DataDirArg, PoolListArgs, ReadArgs, ScrubArgs, VolumeReportArgs};
 use crate::output::rewind::{Status, note_wrong_clocks};
-use crate::output::{command, show, table};
+use crate::output::{command, nvme, show, table};
 
 /// Requests the status from the running `ballast up`.
 pub(super) async fn report(dir: &DataDirArg) -> anyhow::Result<StatusReport> {
@@ -19,10 +19,17 @@ pub(super) async fn report(dir: &DataDirArg) -> anyhow::Result<StatusReport> {
     }
 }
 
+fn with_hint(text: String, status: &DetailedStatus) -> String {
+    match nvme::hint(&status.report.volumes, &status.nvme_portals) {
+        Some(hint) => format!("{text}\n{hint}\n"),
+        None => text,
+    }
+}
+
 pub(super) async fn status(args: ReadArgs) -> anyhow::Result<()> {
     let mut status = detailed_status(&DataDir::new(&args.dir.data_dir)?).await?;
     note_wrong_clocks(&mut status);
-    show(&Status::of(&status), args.output, |_| table::status(&status.report, &status.rewind))
+    show(&Status::of(&status), args.output, |_| with_hint(table::status(&status.report, &status.rewind), &status))
 }
 
 pub(super) async fn pool_list(args: PoolListArgs) -> anyhow::Result<()> {
@@ -65,7 +72,7 @@ pub(super) async fn volume_show(args: VolumeReportArgs) -> anyhow::Result<()> {
     };
     show(&volume, args.read.output, |_| {
         let state = table::volumes(&status.report.volumes, &status.rewind, &status.report.data_dir);
-        format!("{state}\n{}", table::usage(&status.report.volumes))
+        with_hint(format!("{state}\n{}", table::usage(&status.report.volumes)), &status)
     })
 }
 

@@ -8,8 +8,9 @@ use ballast_kubectl::text::escape;
 use ballast_local::datadir::DataDir;
 use ballast_local::names::VolumeName;
 use ballast_local::protocol::{Request, Response, ask, group_snapshot, snapshot_at};
-use serde_json::json;
 
+use super::access::Access;
+use super::volume::NOT_SERVED;
 use crate::cli::{DataDirArg, SnapshotCommand, SnapshotCreateArgs, VolumeCloneArgs};
 use crate::output::{complete_error, progress, show, table};
 
@@ -74,17 +75,13 @@ pub(super) async fn clone(args: VolumeCloneArgs) -> anyhow::Result<()> {
     let (volume, snapshot, name) = (args.volume.clone(), args.snapshot.clone(), args.name.clone());
     match ask(&dir, &Request::Clone { volume, snapshot, name }).await? {
         Response::Created { served } => {
-            args.output.message(&format!(
-                "volume {} cloned from volume {}, snapshot {}: {}",
-                args.name,
-                args.volume,
-                escape(&args.snapshot),
-                args.name.iqn()
-            ));
+            let access = Access::of(&dir, &args.name).await?;
+            let source = format!("volume {}, snapshot {}", args.volume, escape(&args.snapshot));
+            access.announce(args.output, &format!("volume {} cloned from {source}", args.name));
             if !served {
-                args.output.message("the target is not responding; it will serve the volume when it recovers");
+                args.output.message(NOT_SERVED);
             }
-            args.output.result(&json!({"name": args.name.as_str(), "iqn": args.name.iqn(), "served": served}))
+            args.output.result(&access.to_json(served))
         }
         other => unexpected(&other),
     }

@@ -6,7 +6,7 @@ use std::path::Path;
 use anyhow::anyhow;
 use ballast_local::datadir::DataDir;
 use ballast_local::supervisor::TargetOptions;
-use ballast_local::up::{Running, UpError, UpOptions, check_portals, prepare_pools};
+use ballast_local::up::{NvmeOptions, Running, UpError, UpOptions, check_portals, prepare_pools};
 use ballast_target::server::secrets::read_accounts;
 
 use super::{StopSignals, address, dashboard};
@@ -40,10 +40,15 @@ pub(super) async fn run(args: UpArgs, child_args: Vec<OsString>) -> anyhow::Resu
         },
         progress,
     };
+    let mut nvme = NvmeOptions::default();
+    nvme.portals = args.nvme_portals;
+    nvme.standby = args.nvme_standby;
+    nvme.new_volumes = args.protocol.unwrap_or_default();
     dir.create()?;
     let _lock = dir.lock()?;
     let initialized = dir.check_format()?;
     check_portals(&options.target).await?;
+    nvme.check(&options.target).await?;
     // A clear error now beats a target in a restart loop.
     options.target.chap.as_deref().map(read_accounts).transpose().map_err(|error| anyhow!("--chap: {error}"))?;
     let pools = tokio::select! {
@@ -64,7 +69,7 @@ pub(super) async fn run(args: UpArgs, child_args: Vec<OsString>) -> anyhow::Resu
         }
         extra
     };
-    let mut running = Running::start_with(&dir, &pools, options, &extra_args)?;
+    let mut running = Running::start_with_nvme(&dir, &pools, options, &nvme, &extra_args)?;
     if !args.no_rebalance {
         running.start_rebalancing();
     }
@@ -76,7 +81,7 @@ pub(super) async fn run(args: UpArgs, child_args: Vec<OsString>) -> anyhow::Resu
             let nearest = ballast_input::nearest(name.as_str(), volumes()).unwrap_or("none");
             tracing::warn!("--read-only {name} has no effect until that volume exists; the nearest name is {nearest}");
         }
-        let block = address::address_block(&status, dir.root(), default_dir);
+        let block = address::address_block(&status, &nvme.all_portals(), dir.root(), default_dir);
         print(&block).unwrap_or_else(|error| tracing::debug!(%error, "cannot print the addresses"));
         if let Some(address) = args.dashboard {
             dashboard::start_beside_up(address, &dir);

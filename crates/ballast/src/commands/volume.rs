@@ -3,45 +3,56 @@
 use std::io::{self, BufRead as _, IsTerminal as _, Write as _};
 
 use anyhow::{anyhow, bail};
+use ballast_api::Frontend;
 use ballast_local::datadir::DataDir;
-use ballast_local::protocol::{Request, Response, ask, set_rewind};
+use ballast_local::protocol::{Request, Response, ask, create_volume, set_protocol, set_rewind};
 use ballast_local::size::ByteSize;
-use serde_json::json;
 
+use super::access::Access;
 use crate::cli::revert::{VolumeSetArgs, WindowArgs};
 use crate::cli::{VolumeCreateArgs, VolumeDeleteArgs, VolumeGrowArgs};
-use crate::output::{command, progress};
+use crate::output::{Format, command, progress};
+
+pub(super) const NOT_SERVED: &str = "the target is not responding; it will serve the volume when it recovers";
 
 pub(super) async fn create(args: VolumeCreateArgs) -> anyhow::Result<()> {
     let dir = DataDir::new(&args.dir.data_dir)?;
     let replicas = args.replicas.map(usize::try_from).transpose()?;
-    let request = Request::CreateVolume { name: args.name.clone(), bytes: args.size.0, replicas };
-    match ask(&dir, &request).await? {
-        Response::Created { served } => {
-            args.output.message(&format!("volume {} created, {}: {}", args.name, args.size, args.name.iqn()));
-            if !served {
-                args.output.message("the target is not responding; it will serve the volume when it recovers");
-            }
-            let WindowArgs { rewind_window, rewind_budget } = args.window;
-            if let Some(seconds @ 1..) = rewind_window {
-                set_rewind(&dir, args.name.clone(), rewind_window, rewind_budget).await.map_err(|error| {
-                    let budget = match rewind_budget {
-                        Some(bytes @ 1..) => format!(" --rewind-budget {bytes}B"),
-                        _ => String::new(),
-                    };
-                    let set = command(&dir, &format!("volume set {} --rewind-window {seconds}s{budget}", args.name));
-                    anyhow!("{error}\nthe volume exists, but has no rewind window; set it with `{set}`")
-                })?;
-            }
-            args.output.result(&json!({"name": args.name.as_str(), "iqn": args.name.iqn(), "served": served}))
-        }
-        other => bail!("unexpected response from `ballast up` ({other:?}); use the same version for both"),
+    let served =
+        create_volume(&dir, args.name.clone(), args.size.0, replicas, args.protocol.unwrap_or_default()).await?;
+    let access = Access::of(&dir, &args.name).await?;
+    access.announce(args.output, &format!("volume {} created, {}", args.name, args.size));
+    if !served {
+        args.output.message(NOT_SERVED);
     }
+    let WindowArgs { rewind_window, rewind_budget } = args.window;
+    if let Some(seconds @ 1..) = rewind_window {
+        set_rewind(&dir, args.name.clone(), rewind_window, rewind_budget).await.map_err(|error| {
+            let budget = match rewind_budget {
+                Some(bytes @ 1..) => format!(" --rewind-budget {bytes}B"),
+                _ => String::new(),
+            };
+            let set = command(&dir, &format!("volume set {} --rewind-window {seconds}s{budget}", args.name));
+            anyhow!("{error}\nthe volume exists, but has no rewind window; set it with `{set}`")
+        })?;
+    }
+    args.output.result(&access.to_json(served))
 }
 
 pub(super) async fn set(args: VolumeSetArgs) -> anyhow::Result<()> {
     let WindowArgs { rewind_window, rewind_budget } = args.window;
     let dir = DataDir::new(&args.dir.data_dir)?;
+    // First, so that a refusal discards no history.
+    if let Some(protocol) = args.protocol {
+        let served = set_protocol(&dir, args.name.clone(), protocol).await?;
+        Access::of(&dir, &args.name).await?.announce(Format::Table, &format!("volume {} uses {protocol}", args.name));
+        if !served {
+            progress(NOT_SERVED);
+        }
+    }
+    if rewind_window.is_none() && rewind_budget.is_none() {
+        return Ok(());
+    }
     set_rewind(&dir, args.name.clone(), rewind_window, rewind_budget).await?;
     let history = command(&dir, &format!("volume history {}", args.name));
     progress(&match rewind_window {
@@ -56,10 +67,9 @@ pub(super) async fn grow(args: VolumeGrowArgs) -> anyhow::Result<()> {
     match ask(&dir, &Request::GrowVolume { name: args.name.clone(), bytes: args.size.0 }).await? {
         Response::Grown { served } => {
             progress(&format!("volume {} resized to {}", args.name, args.size));
-            progress(
-                "on the initiator, run `iscsiadm --mode session --rescan`, then grow the file system \
-                 (resize2fs, xfs_growfs)",
-            );
+            let is_nvme = Access::of(&dir, &args.name).await.is_ok_and(|access| access.protocol == Frontend::Nvme);
+            let rescan = if is_nvme { "" } else { "run `iscsiadm --mode session --rescan`, then " };
+            progress(&format!("on the initiator, {rescan}grow the file system (resize2fs, xfs_growfs)"));
             if !served {
                 progress("the target is not responding; it will notify initiators when it recovers");
             }
@@ -95,7 +105,7 @@ pub(super) async fn delete(args: VolumeDeleteArgs) -> anyhow::Result<()> {
         Response::Deleted { complete } => {
             progress(&format!("volume {} deleted", args.name));
             if sessions > 0 {
-                tracing::warn!("{sessions} iSCSI session(s) were logged in to the volume; their I/O now fails");
+                tracing::warn!("{sessions} session(s) were logged in to the volume; their I/O now fails");
             }
             if !complete {
                 progress("some of its pools are not responding; their replicas will be deleted when they recover");

@@ -1,6 +1,7 @@
 //! Command output: human-readable tables, and JSON for scripts.
 
 mod commands;
+pub(crate) mod nvme;
 pub(crate) mod rewind;
 pub(crate) mod stats;
 pub(crate) mod table;

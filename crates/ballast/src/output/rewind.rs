@@ -1,7 +1,9 @@
 //! Rewind windows and clocks in the output of `ballast status` and `ballast volume list`.
 
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
 
+use ballast_api::Frontend;
 use ballast_input::time;
 use ballast_local::report::{DetailedStatus, PoolReport, ProcessReport, RewindReport, StatusReport, VolumeReport};
 use ballast_local::size::ByteSize;
@@ -18,6 +20,7 @@ pub(crate) struct Volume<'a> {
     #[serde(flatten)]
     report: &'a VolumeReport,
     rewind: Option<&'a RewindReport>,
+    protocol: Frontend,
 }
 
 /// The JSON of a pool.
@@ -33,6 +36,7 @@ struct Pool<'a> {
 #[derive(Serialize)]
 pub(crate) struct Status<'a> {
     portal: &'a str,
+    nvme_portals: &'a [SocketAddr],
     data_dir: &'a str,
     processes: &'a [ProcessReport],
     pub(crate) volumes: Vec<Volume<'a>>,
@@ -42,12 +46,23 @@ pub(crate) struct Status<'a> {
 impl<'a> Status<'a> {
     pub(crate) fn of(status: &'a DetailedStatus) -> Self {
         let StatusReport { portal, data_dir, processes, volumes, pools } = &status.report;
-        let volumes = volumes.iter().map(|report| Volume { report, rewind: status.rewind.get(&report.name) }).collect();
+        let volumes = volumes.iter().map(|report| Volume {
+            report,
+            rewind: status.rewind.get(&report.name),
+            protocol: Frontend::of_name(&report.iqn),
+        });
         let pools = pools.iter().map(|report| {
             let clock_offset_ms = status.clock_offsets_ms.get(&report.name).copied();
             Pool { report, clock_offset_ms, clock_wrong: clock_offset_ms.and_then(wrong_clock).is_some() }
         });
-        Self { portal, data_dir, processes, volumes, pools: pools.collect() }
+        Self {
+            portal,
+            nvme_portals: &status.nvme_portals,
+            data_dir,
+            processes,
+            volumes: volumes.collect(),
+            pools: pools.collect(),
+        }
     }
 }
 

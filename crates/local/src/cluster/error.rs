@@ -188,10 +188,10 @@ pub enum SnapshotError {
         /// The text of that response.
         reason: String,
     },
-    /// A file in `reverts`, `searches` or `groups` cannot be read or written.
+    /// A file in `reverts`, `searches`, `groups` or `protocols` cannot be read or written.
     #[error(
-        "cannot use the record of a revert, search or group snapshot in the data directory: {0}; check free space and \
-         permissions"
+        "cannot use the record of a revert, search, group snapshot or protocol in the data directory: {0}; check free \
+         space and permissions"
     )]
     Intent(std::io::Error),
 }

@@ -33,6 +33,8 @@ pub(crate) struct FakeState {
     pub(crate) refuse_create: bool,
     pub(crate) refuse_delete: bool,
     pub(crate) hang: bool,
+    /// The sessions that a target reports for each volume.
+    pub(crate) sessions: u32,
 }
 
 #[derive(Clone, Default)]
@@ -177,6 +179,7 @@ impl TargetControl for Fake {
         let status = |volume: ballast_api::control::TargetVolume| TargetVolumeStatus {
             volume: volume.volume,
             state: "online".to_owned(),
+            sessions: state.sessions,
             ..TargetVolumeStatus::default()
         };
         let volumes = volumes.into_iter().map(status).collect();
@@ -194,6 +197,7 @@ pub(crate) struct Fixture {
     pub(crate) dir: DataDir,
     pub(crate) pools: Vec<Fake>,
     pub(crate) target: Fake,
+    pub(crate) nvme_portals: Vec<SocketAddr>,
 }
 
 /// One run of a supervisor.
@@ -213,7 +217,7 @@ impl Fixture {
         for (pool, n) in pools.iter().zip(1u8..) {
             pool.state().pool = Some(PoolId::from_bytes([n; 16]));
         }
-        Self { _temp: temp, dir, pools, target: Fake::default() }
+        Self { _temp: temp, dir, pools, target: Fake::default(), nvme_portals: Vec::new() }
     }
 
     fn fake(&self, index: usize) -> Fake {
@@ -245,7 +249,8 @@ impl Fixture {
             nodes.push(Node::new(&self.dir, &self.name(index), kind, Vec::new(), receiver));
             status.push(sender);
         }
-        let cluster = Arc::new(Cluster::new(self.dir.clone(), "127.0.0.1:9".parse().unwrap(), nodes, registry));
+        let cluster = Cluster::new(self.dir.clone(), "127.0.0.1:9".parse().unwrap(), nodes, registry);
+        let cluster = Arc::new(cluster.with_nvme_portals(self.nvme_portals.clone()));
         let tasks = spawn_tasks(&cluster);
         let servers = (0..=self.pools.len()).map(|_| None).collect();
         let mut session = Session { cluster, status, servers, _tasks: tasks };
@@ -313,7 +318,7 @@ impl Session {
 
     pub(crate) async fn create(&self, name: &str, replicas: usize) -> Result<bool, VolumeError> {
         let new = NewVolume { name: name.parse().unwrap(), bytes: 1 << 20, replicas: Some(replicas) };
-        self.cluster.create_volume(new).await
+        self.cluster.create_volume(new, Frontend::Iscsi).await
     }
 
     pub(crate) async fn delete(&self, name: &str) -> Result<bool, VolumeError> {

@@ -6,6 +6,7 @@
 
 mod duplicates;
 mod error;
+mod frontend;
 mod group;
 mod health;
 mod leader;
@@ -34,7 +35,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use ballast_api::control::{Peer, PeerTable, PoolStatus, TargetVolume, VolumeTable};
-use ballast_api::{PoolId, VolumeId};
+use ballast_api::{Frontend, PoolId, VolumeId};
 use tokio::sync::{Mutex, Notify, watch};
 
 pub use error::VolumeError;
@@ -144,6 +145,8 @@ pub enum ClusterError {
 pub(crate) struct Cluster {
     dir: DataDir,
     portal: SocketAddr,
+    /// Those of both targets. Empty if NVMe/TCP is off.
+    nvme_portals: Vec<SocketAddr>,
     /// Volumes that initiators may not write.
     read_only: Vec<VolumeName>,
     nodes: Vec<Node>,
@@ -181,6 +184,7 @@ impl Cluster {
         Self {
             dir,
             portal,
+            nvme_portals: Vec::new(),
             read_only: Vec::new(),
             nodes,
             registry,
@@ -196,6 +200,10 @@ impl Cluster {
     /// Exports these volumes read-only.
     pub(crate) fn with_read_only(self, read_only: Vec<VolumeName>) -> Self {
         Self { read_only, ..self }
+    }
+
+    pub(crate) fn with_nvme_portals(self, nvme_portals: Vec<SocketAddr>) -> Self {
+        Self { nvme_portals, ..self }
     }
 
     /// The children.
@@ -295,10 +303,10 @@ impl Cluster {
         let peers = self.peers().peers;
         let table = self.table.borrow();
         let closed = self.closed().clone();
-        let volume = |volume: &Volume| TargetVolume {
+        let describe = |volume: &Volume, frontend: Frontend| TargetVolume {
             volume: volume.id.to_bytes(),
             name: volume.name.to_string(),
-            iqn: volume.name.iqn(),
+            iqn: frontend.qualify(volume.name.as_str()),
             blocks: volume.blocks,
             read_only: self.read_only.contains(&volume.name),
             closed: closed.contains(&volume.id),
@@ -308,7 +316,8 @@ impl Cluster {
                 .collect(),
         };
         let is_whole = |volume: &&Volume| !self.is_restoring(volume.id) && !self.is_reverting(volume.id);
-        VolumeTable { volumes: table.served().filter(is_whole).map(volume).collect() }
+        let entry = |volume: &Volume| Some(describe(volume, self.served_frontend(volume.id).ok().flatten()?));
+        VolumeTable { volumes: table.served().filter(is_whole).filter_map(entry).collect() }
     }
 
     fn closed(&self) -> std::sync::MutexGuard<'_, BTreeSet<VolumeId>> {

@@ -6,7 +6,7 @@
 //! Like that of a failed group, the snapshot is never listed, and is also deleted after a crash. The clone of a
 //! search is recorded by id before it exists, so the cleanup cannot mistake a user's volume for it.
 
-use ballast_api::{SnapshotId, VolumeId};
+use ballast_api::{Frontend, SnapshotId, VolumeId};
 use ballast_input::time;
 
 use super::Cluster;
@@ -55,7 +55,8 @@ impl Cluster {
             self.record_search(known.volume.id, Some(clone)).await?;
         }
         let name = self.free_name(source, time_s, purpose);
-        self.create_clone(&known.volume, snapshot, clone, name.clone()).await?;
+        // Checks get an iSCSI URL, which they can open without root.
+        self.create_clone(&known.volume, snapshot, clone, name.clone(), Frontend::Iscsi).await?;
         Ok(name)
     }
 

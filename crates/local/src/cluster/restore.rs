@@ -7,7 +7,7 @@
 
 use std::io;
 
-use ballast_api::{PoolId, VolumeId};
+use ballast_api::{Frontend, PoolId, VolumeId};
 
 use super::error::VolumeError;
 use super::model::Phase;
@@ -43,7 +43,7 @@ impl Cluster {
         }
         let volume = self.plan_volume(new).await?;
         self.change_marker(volume.id, move |marker| marker.set(&backup)).await?;
-        self.provision(volume.clone()).await?;
+        self.provision(volume.clone(), Frontend::default()).await?;
         let pools = volume.replicas().filter_map(|member| match self.locate(member.pool) {
             Location::Here(node) => Some((member.pool, node.name.clone())),
             Location::Gone | Location::Unknown => None,

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use ballast_api::control::snapshot_request::Action;
 use ballast_api::control::{ReplicaStatus, SnapshotStatus, SnapshotUsageReply, VolumeRef};
-use ballast_api::{BLOCK_SIZE, ReplicaId, ReplicaRole, SnapshotId, VolumeId};
+use ballast_api::{BLOCK_SIZE, Frontend, ReplicaId, ReplicaRole, SnapshotId, VolumeId};
 
 use super::error::{SnapshotError, VolumeError};
 use super::leader::{Change, leader_among};
@@ -165,7 +165,7 @@ impl Cluster {
     /// Pushes the volume table, in which the caller has closed the volume, and fails if it has
     /// sessions.
     pub(super) async fn ensure_unused(&self, volume: &Volume) -> Result<(), VolumeError> {
-        if self.revert_intent(volume.id)?.is_some() {
+        if self.revert_intent(volume.id)?.is_some() || self.served_frontend(volume.id)?.is_none() {
             // No target has it.
             return Ok(());
         }
@@ -180,7 +180,7 @@ impl Cluster {
         }
     }
 
-    /// Creates a clone of a snapshot. Returns whether the target serves it already.
+    /// Creates a clone of a snapshot, with its source's protocol. Returns whether the target serves it already.
     pub(crate) async fn clone_volume(
         &self,
         source: &VolumeName,
@@ -193,7 +193,8 @@ impl Cluster {
         }
         let known = self.snapshots(source).await?;
         let (_, id) = known.find(snapshot)?;
-        self.create_clone(&known.volume, id, VolumeId::random(), name).await
+        let frontend = self.frontend(known.volume.id)?;
+        self.create_clone(&known.volume, id, VolumeId::random(), name, frontend).await
     }
 
     /// The caller holds the change lock, and has checked that the name is free.
@@ -203,6 +204,7 @@ impl Cluster {
         snapshot: SnapshotId,
         id: VolumeId,
         name: VolumeName,
+        frontend: Frontend,
     ) -> Result<bool, VolumeError> {
         let (holders, blocks) = self.find_holders(source, snapshot).await?;
         // Repair adds the replicas that cannot start as clones.
@@ -219,7 +221,7 @@ impl Cluster {
             origin: Some(Origin { volume: source.id, snapshot }),
             repair: RepairState { wanted: (wanted != holders.len()).then_some(wanted), ..RepairState::default() },
         };
-        let created = self.provision(volume).await;
+        let created = self.provision(volume, frontend).await;
         // A clone with two replicas needs its witness.
         self.repairs.notify_one();
         created

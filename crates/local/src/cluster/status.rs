@@ -43,7 +43,9 @@ impl Cluster {
                 by_id.insert(id, response.clone());
             }
         }
-        let report = |volume: &Volume| volume_report(volume, &table, &by_id, &served(&targets, volume.id));
+        let report = |volume: &Volume| {
+            self.with_frontend(volume.id, volume_report(volume, &table, &by_id, &served(&targets, volume.id)))
+        };
         let explained = |volume: &Volume| self.with_revert(volume.id, self.with_restore(volume.id, report(volume)));
         let mut volumes: Vec<_> = table.live().map(explained).collect();
         let window = |volume: &Volume| {
@@ -67,7 +69,7 @@ impl Cluster {
             volumes,
             pools: pools.into_iter().map(|(node, response)| node_report(node, response, &table)).collect(),
         };
-        DetailedStatus { report, rewind, clock_offsets_ms }
+        DetailedStatus { report, rewind, clock_offsets_ms, nvme_portals: self.nvme_portals.clone() }
     }
 }
 

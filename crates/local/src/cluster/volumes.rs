@@ -9,7 +9,7 @@
 //! A creation that fails becomes a deletion.
 
 use ballast_api::control::{CreateReplicaRequest, FormGroupRequest, SnapshotRef, VolumeRef};
-use ballast_api::{BLOCK_SIZE, PoolId, ReplicaId, VolumeId};
+use ballast_api::{BLOCK_SIZE, Frontend, PoolId, ReplicaId, VolumeId};
 use ballast_planner::witness;
 
 use super::error::VolumeError;
@@ -38,9 +38,9 @@ pub(crate) struct NewVolume {
 
 impl Cluster {
     /// Creates a volume. Returns whether the target serves it already.
-    pub(crate) async fn create_volume(&self, new: NewVolume) -> Result<bool, VolumeError> {
+    pub(crate) async fn create_volume(&self, new: NewVolume, frontend: Frontend) -> Result<bool, VolumeError> {
         let _change = self.changes.lock().await;
-        self.provision(self.plan_volume(new).await?).await
+        self.provision(self.plan_volume(new).await?, frontend).await
     }
 
     /// Checks a new volume and chooses its pools. The caller holds the change lock.
@@ -72,7 +72,8 @@ impl Cluster {
     }
 
     /// Records a planned volume and creates its replicas. On failure the volume is deleted again.
-    pub(super) async fn provision(&self, volume: Volume) -> Result<bool, VolumeError> {
+    pub(super) async fn provision(&self, volume: Volume, frontend: Frontend) -> Result<bool, VolumeError> {
+        self.record_frontend(volume.id, frontend).await?;
         self.save(volume.clone()).await?;
         let pools: Vec<PoolId> = volume.members.iter().map(|member| member.pool).collect();
         if let Err(error) = self.complete(&volume, &pools).await {
@@ -233,6 +234,9 @@ impl Cluster {
         }
         if let Err(error) = self.record_revert(id, None).await {
             tracing::debug!(volume = %id, %error, "cannot remove the revert record of a deleted volume");
+        }
+        if let Err(error) = self.record_frontend(id, Frontend::default()).await {
+            tracing::debug!(volume = %id, %error, "cannot remove the protocol record of a deleted volume");
         }
         if let Err(error) = self.record_search(id, None).await {
             tracing::debug!(volume = %id, %error, "cannot remove the search record of a deleted volume");

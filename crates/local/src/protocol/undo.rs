@@ -72,9 +72,12 @@ pub async fn detailed_status(dir: &DataDir) -> Result<DetailedStatus, ProtocolEr
     match send(dir, UndoRequest::DetailedStatus).await? {
         UndoResponse::DetailedStatus(status) => Ok(*status),
         other => match ask(dir, &Request::Status).await? {
-            Response::Status(report) => {
-                Ok(DetailedStatus { report: *report, rewind: Default::default(), clock_offsets_ms: Default::default() })
-            }
+            Response::Status(report) => Ok(DetailedStatus {
+                report: *report,
+                rewind: Default::default(),
+                clock_offsets_ms: Default::default(),
+                nvme_portals: Vec::new(),
+            }),
             _ => Err(other.into_error()),
         },
     }

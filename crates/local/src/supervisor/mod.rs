@@ -35,7 +35,7 @@ pub struct TargetOptions {
     pub standby: Option<SocketAddr>,
     /// Directory of CHAP credentials.
     pub chap: Option<PathBuf>,
-    /// IQNs that may log in. Empty allows all.
+    /// IQNs and host NQNs that may log in. Empty allows all.
     pub initiators: Vec<String>,
     /// Seconds that I/O waits for a quorum.
     pub io_wait: u64,
@@ -61,6 +61,7 @@ impl Supervisor {
     pub(crate) async fn stop(self, grace: Duration) {
         let (targets, pools): (Vec<_>, Vec<_>) =
             self.processes.into_iter().partition(|process| process.spec.kind == ProcessKind::Target);
+        // Together, because either would hand its volumes over to the other.
         futures_util::future::join_all(targets.into_iter().map(|process| process.stop(grace))).await;
         futures_util::future::join_all(pools.into_iter().map(|process| process.stop(grace))).await;
     }

@@ -4,6 +4,7 @@
 //! [`Running::start`] and [`Running::bring_up`], and later [`Running::stop`]. A pool that does not
 //! start does not stop the others: volumes run on the remaining majority.
 
+mod nvme;
 mod pools;
 
 use std::ffi::OsString;
@@ -13,6 +14,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use ballast_api::Frontend;
+pub use nvme::{NvmeError, NvmeOptions};
 pub use pools::prepare_pools;
 
 use crate::cluster::{self, Cluster, NewVolume, Node, Registry, VolumeError};
@@ -140,6 +143,10 @@ async fn check_portal(portal: SocketAddr) -> Result<(), UpError> {
     if portal.port() == 0 {
         return Err(UpError::PortalPort(portal));
     }
+    wait_until_free(portal).await.map_err(|source| UpError::Portal { portal, source })
+}
+
+async fn wait_until_free(portal: SocketAddr) -> io::Result<()> {
     let deadline = tokio::time::Instant::now() + PORT_TIMEOUT;
     loop {
         match tokio::net::TcpListener::bind(portal).await {
@@ -147,7 +154,7 @@ async fn check_portal(portal: SocketAddr) -> Result<(), UpError> {
             Err(error) if error.kind() == io::ErrorKind::AddrInUse && tokio::time::Instant::now() < deadline => {
                 tokio::time::sleep(Duration::from_millis(100)).await;
             }
-            Err(source) => return Err(UpError::Portal { portal, source }),
+            Err(error) => return Err(error),
         }
     }
 }
@@ -164,6 +171,7 @@ async fn rotate_logs(dir: DataDir, names: Vec<String>) {
 /// A running local cluster. Its processes are killed if the runtime ends before [`Self::stop`].
 pub struct Running {
     options: UpOptions,
+    new_volumes: Frontend,
     dir: DataDir,
     supervisor: Supervisor,
     cluster: Arc<Cluster>,
@@ -186,6 +194,17 @@ impl Running {
         options: UpOptions,
         extra_args: &dyn Fn(&str) -> Vec<OsString>,
     ) -> Result<Self, UpError> {
+        Self::start_with_nvme(dir, pools, options, &NvmeOptions::default(), extra_args)
+    }
+
+    /// Like [`Self::start_with`], with settings that have passed [`NvmeOptions::check`].
+    pub fn start_with_nvme(
+        dir: &DataDir,
+        pools: &[PoolDir],
+        options: UpOptions,
+        nvme: &NvmeOptions,
+        extra_args: &dyn Fn(&str) -> Vec<OsString>,
+    ) -> Result<Self, UpError> {
         let (registry, note) = Registry::open(&dir.registry())?;
         if let Some(note) = note {
             (options.progress)(&note);
@@ -198,6 +217,7 @@ impl Running {
         specs.extend(supervisor::target_specs(&options.program, dir, &options.target));
         for spec in &mut specs {
             spec.args.extend_from_slice(&options.child_args);
+            spec.args.extend(nvme.child_args(&spec.name));
             spec.args.extend(extra_args(&spec.name));
         }
         let supervisor = Supervisor::start(specs, dir);
@@ -207,11 +227,11 @@ impl Running {
             Node::new(dir, name, process.spec.kind, devices.unwrap_or_default(), process.status())
         });
         let cluster = Cluster::new(dir.clone(), options.target.portals[0], nodes.collect(), registry);
-        let cluster = Arc::new(cluster.with_read_only(options.read_only.clone()));
+        let cluster = Arc::new(cluster.with_read_only(options.read_only.clone()).with_nvme_portals(nvme.all_portals()));
         let mut tasks = cluster::spawn_tasks(&cluster);
         tasks.spawn(listener.serve(Arc::clone(&cluster)));
         tasks.spawn(rotate_logs(dir.clone(), cluster.nodes().iter().map(|node| node.name.clone()).collect()));
-        Ok(Self { options, dir: dir.clone(), supervisor, cluster, tasks })
+        Ok(Self { options, new_volumes: nvme.new_volumes, dir: dir.clone(), supervisor, cluster, tasks })
     }
 
     /// Starts to move replicas and leaders in the background, so that the pools are used evenly.
@@ -310,7 +330,7 @@ impl Running {
             let replicas = self.options.replicas.and_then(|replicas| usize::try_from(replicas).ok());
             let new = NewVolume { name: name.clone(), bytes: size.0, replicas };
             self.cluster
-                .create_volume(new)
+                .create_volume(new, self.new_volumes)
                 .await
                 .map_err(|source| UpError::Volume { name: name.to_string(), source: Box::new(source) })?;
         }

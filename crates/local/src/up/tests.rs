@@ -131,3 +131,21 @@ async fn a_portal_in_use_is_refused() {
     assert!(matches!(refused, Err(UpError::Portal { .. })), "{refused:?}");
     assert!(matches!(check_portal("127.0.0.1:0".parse().unwrap()).await, Err(UpError::PortalPort(_))));
 }
+
+#[tokio::test]
+async fn each_target_needs_an_nvme_portal_of_its_own() {
+    let (mut nvme, mut target) = (NvmeOptions::default(), options().target);
+    let (first, second) = ("127.0.0.1:4420".parse().unwrap(), "[::1]:4421".parse().unwrap());
+    assert!(nvme.check(&target).await.is_ok() && nvme.child_args("target").is_empty());
+    nvme.new_volumes = Frontend::Nvme;
+    assert!(matches!(nvme.check(&target).await, Err(NvmeError::NoPortal)));
+    nvme.portals = vec![target.portals[0]];
+    assert!(matches!(nvme.check(&target).await, Err(NvmeError::Port(_))));
+    nvme.portals = vec![first];
+    target.standby = Some("127.0.0.1:3261".parse().unwrap());
+    assert!(matches!(nvme.check(&target).await, Err(NvmeError::Standby)));
+    nvme.standby = Some(second);
+    assert_eq!(nvme.child_args("target"), ["--nvme-portal=127.0.0.1:4420"]);
+    assert_eq!(nvme.child_args("standby"), ["--nvme-portal=[::1]:4421"]);
+    assert!(nvme.child_args("pool-0").is_empty());
+}

@@ -1,17 +1,18 @@
 //! `ballast volume import`. The volume is withheld like that of a restore until the copy is complete.
 
 use anyhow::anyhow;
-use ballast_api::VolumeId;
+use ballast_api::{Frontend, VolumeId};
 use ballast_backup_volume::{Image, VolumeSink};
 use ballast_local::datadir::DataDir;
-use ballast_local::protocol::{Request, Response, RestoringVolume, ask, begin_import, finish_restore};
+use ballast_local::protocol::{Request, Response, RestoringVolume, ask, begin_import, finish_restore, set_protocol};
 use ballast_local::size::ByteSize;
 
 use super::local::LocalVolume;
 use super::progress::Bar;
 use crate::cli::VolumeImportArgs;
 use crate::commands::StopSignals;
-use crate::output::progress;
+use crate::commands::access::Access;
+use crate::output::{Format, progress};
 
 pub(in crate::commands) async fn import(args: VolumeImportArgs) -> anyhow::Result<()> {
     let failed = |error: &dyn std::fmt::Display| format!("cannot import {}: {error}", args.file.display());
@@ -21,7 +22,7 @@ pub(in crate::commands) async fn import(args: VolumeImportArgs) -> anyhow::Resul
     let mut signals = StopSignals::new()?;
     let new = begin_import(&volume.dir, name.clone(), size, args.replicas.map(usize::from), &args.file).await?;
     let result = tokio::select! {
-        written = fill(&volume, &new, image) => written,
+        written = fill(&volume, &new, image, args.protocol) => written,
         signal = signals.next() => Err(anyhow!("stopped by {signal}")),
     };
     let written = match result {
@@ -39,7 +40,8 @@ pub(in crate::commands) async fn import(args: VolumeImportArgs) -> anyhow::Resul
         }
     };
     let served = finish_restore(&volume.dir, new.id).await? && volume.wait_until_served().await;
-    progress(&format!("volume {name} imported, {} with {} of data: {}", ByteSize(size), ByteSize(written), name.iqn()));
+    let event = format!("volume {name} imported, {} with {} of data", ByteSize(size), ByteSize(written));
+    Access::of(&volume.dir, name).await?.announce(Format::Table, &event);
     if size > len {
         progress(&format!("the volume ends with {} more zero bytes, to fill its last 4 KiB block", size - len));
     }
@@ -49,7 +51,15 @@ pub(in crate::commands) async fn import(args: VolumeImportArgs) -> anyhow::Resul
     Ok(())
 }
 
-async fn fill(volume: &LocalVolume, new: &RestoringVolume, image: Image) -> anyhow::Result<u64> {
+async fn fill(
+    volume: &LocalVolume,
+    new: &RestoringVolume,
+    image: Image,
+    protocol: Option<Frontend>,
+) -> anyhow::Result<u64> {
+    if let Some(protocol) = protocol {
+        set_protocol(&volume.dir, volume.name.clone(), protocol).await?;
+    }
     let pools = new.pools.iter().map(|(id, pool)| (*id, volume.endpoint(pool))).collect();
     let sink = VolumeSink::open(new.id, image.volume_size(), pools).await?;
     let bar = Bar::writing("importing");

@@ -3,19 +3,20 @@
 use std::path::Path;
 
 use anyhow::{anyhow, bail};
-use ballast_api::VolumeId;
+use ballast_api::{Frontend, VolumeId};
 use ballast_backup::volume::Sink;
 use ballast_backup::{BackupInfo, Repository, RestoreOptions, RestoreReport};
 use ballast_backup_volume::{Error, FileSink, VolumeSink};
 use ballast_local::datadir::DataDir;
-use ballast_local::protocol::{begin_restore, finish_restore};
+use ballast_local::protocol::{begin_restore, finish_restore, set_protocol};
 use indicatif::HumanBytes;
 
 use super::local::LocalVolume;
 use super::progress::Bar;
 use crate::cli::backup::RestoreArgs;
 use crate::commands::StopSignals;
-use crate::output::progress;
+use crate::commands::access::Access;
+use crate::output::{Format, progress};
 
 struct Restore {
     repository: Repository,
@@ -34,7 +35,7 @@ pub(super) async fn run(args: RestoreArgs) -> anyhow::Result<()> {
         (Some(name), None) => {
             restore.backup.check_is_volume()?;
             let volume = LocalVolume::lock(DataDir::new(&args.dir.data_dir)?, name).await?;
-            restore.to_volume(&volume, args.replicas.map(usize::from)).await
+            restore.to_volume(&volume, args.replicas.map(usize::from), args.protocol).await
         }
         (None, None) => bail!("name a new volume, or use --to-file"),
     }
@@ -56,7 +57,12 @@ impl Restore {
         Ok(())
     }
 
-    async fn to_volume(&self, volume: &LocalVolume, replicas: Option<usize>) -> anyhow::Result<()> {
+    async fn to_volume(
+        &self,
+        volume: &LocalVolume,
+        replicas: Option<usize>,
+        protocol: Option<Frontend>,
+    ) -> anyhow::Result<()> {
         let name = &volume.name;
         let incomplete = |error: &dyn std::fmt::Display| {
             anyhow!(
@@ -67,15 +73,14 @@ impl Restore {
         };
         let (id, sink) = self.open_volume(volume, replicas).await?;
         let sink = sink.map_err(|error| incomplete(&error))?;
+        if let Some(protocol) = protocol {
+            set_protocol(&volume.dir, name.clone(), protocol).await.map_err(|error| incomplete(&error))?;
+        }
         let report = self.fill(&sink).await.map_err(|error| incomplete(&error))?;
         drop(sink);
         let served = finish_restore(&volume.dir, id).await? && volume.wait_until_served().await;
-        progress(&format!(
-            "backup {} restored to volume {name}, {}: {}",
-            self.backup.name,
-            amounts(&report),
-            name.iqn()
-        ));
+        let event = format!("backup {} restored to volume {name}, {}", self.backup.name, amounts(&report));
+        Access::of(&volume.dir, name).await?.announce(Format::Table, &event);
         if !served {
             progress(&format!("the target does not serve the volume yet; see `{}`", volume.command("status")));
         }

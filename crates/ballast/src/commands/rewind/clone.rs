@@ -1,6 +1,6 @@
 //! Clones of past seconds, and `ballast volume rewind --open`.
 
-use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use anyhow::ensure;
@@ -13,6 +13,7 @@ use ballast_overview::command::quote;
 use serde_json::json;
 
 use super::Volume;
+use crate::output::nvme::reachable;
 use crate::output::{Format, command};
 
 /// Covers an election and the restart of a target.
@@ -31,15 +32,7 @@ impl ServedClone {
         loop {
             let status = protocol::detailed_status(dir).await?.report;
             if status.volumes.iter().any(|volume| volume.name == name.as_str() && volume.target_state == "online") {
-                let mut portal: SocketAddr = status.portal.parse()?;
-                if portal.ip().is_unspecified() {
-                    portal.set_ip(if portal.is_ipv4() {
-                        Ipv4Addr::LOCALHOST.into()
-                    } else {
-                        Ipv6Addr::LOCALHOST.into()
-                    });
-                }
-                return Ok(Self { name, portal });
+                return Ok(Self { name, portal: reachable(status.portal.parse()?) });
             }
             ensure!(began.elapsed() < SERVE_TIMEOUT, "the target does not serve clone {name}; see `ballast status`");
             tokio::time::sleep(POLL).await;

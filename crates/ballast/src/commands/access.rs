@@ -1,0 +1,48 @@
+//! Tells the user how hosts reach a volume that a command has created or changed.
+
+use anyhow::anyhow;
+use ballast_api::Frontend;
+use ballast_local::datadir::DataDir;
+use ballast_local::names::VolumeName;
+use ballast_local::protocol::{ProtocolError, detailed_status};
+use serde_json::{Value, json};
+
+use crate::output::{Format, nvme};
+
+pub(super) struct Access {
+    name: VolumeName,
+    pub(super) protocol: Frontend,
+    has_portal: bool,
+    hint: Option<String>,
+}
+
+impl Access {
+    pub(super) async fn of(dir: &DataDir, name: &VolumeName) -> anyhow::Result<Self> {
+        let failed = |error: ProtocolError| {
+            anyhow!("the command succeeded, but the status of volume {name} is unknown: {error}")
+        };
+        let mut status = detailed_status(dir).await.map_err(failed)?;
+        status.report.volumes.retain(|volume| volume.name == name.as_str());
+        let protocol = status.report.volumes.first().map(|volume| Frontend::of_name(&volume.iqn)).unwrap_or_default();
+        Ok(Self {
+            name: name.clone(),
+            protocol,
+            has_portal: protocol == Frontend::Iscsi || !status.nvme_portals.is_empty(),
+            hint: nvme::hint(&status.report.volumes, &status.nvme_portals),
+        })
+    }
+
+    /// Prints `event` with the volume's IQN or NQN, and the commands for NVMe/TCP.
+    pub(super) fn announce(&self, output: Format, event: &str) {
+        output.message(&format!("{event}: {}", self.protocol.qualify(self.name.as_str())));
+        if let Some(hint) = &self.hint {
+            output.message(hint);
+        }
+    }
+
+    /// The result of `volume create` and `volume clone`.
+    pub(super) fn to_json(&self, targets_updated: bool) -> Value {
+        let (name, served) = (self.name.as_str(), targets_updated && self.has_portal);
+        json!({"name": name, "iqn": self.protocol.qualify(name), "protocol": self.protocol, "served": served})
+    }
+}
