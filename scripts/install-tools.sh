@@ -61,9 +61,11 @@ have() { PATH=$PATH:/usr/sbin:/sbin command -v "$1" >/dev/null 2>&1; }
 readonly BUILD="gcc:gcc /usr/include/stdio.h:libc6-dev curl:curl /etc/ssl/certs/ca-certificates.crt:ca-certificates"
 readonly LIBISCSI="pkg-config:pkg-config /usr/include/iscsi/iscsi.h:libiscsi-dev iscsi-test-cu:libiscsi-bin jq:jq"
 readonly PEERS="fio:fio tgtd:tgt ps:procps"
+# The last line is for NVMe/TCP and scripts/uml-nvme.sh.
 readonly KERNEL="linux.uml:user-mode-linux iscsid:open-iscsi mkfs.ext4:e2fsprogs mkfs.xfs:xfsprogs modprobe:kmod
   multipath:multipath-tools
-  udevadm:udev ip:iproute2 ethtool:ethtool busybox:busybox-static strace:strace"
+  udevadm:udev ip:iproute2 ethtool:ethtool busybox:busybox-static strace:strace
+  nvme:nvme-cli make:make flex:flex bison:bison bc:bc"
 # A volume as a mounted file system without the kernel's initiator, and a database on it. The server's package without "-core"
 # would start one for the whole machine.
 readonly MOUNTED="nbdfuse:libnbd-bin losetup:mount mariadbd:mariadb-server-core mariadb:mariadb-client-core sysbench:sysbench"
