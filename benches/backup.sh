@@ -87,7 +87,7 @@ require qemu-img jq python3 /usr/bin/time
 [ -n "${BALLAST_BIN:-}" ] || cargo build --release -p ballast
 ballast=${BALLAST_BIN:-target/release/ballast}
 mkdir -p "$TOOLS" "${WORK:=${TMPDIR:-/tmp}}"
-build_tool iobench tests/tools/iobench.c tests/tools/initiator.c -liscsi
+build_load iobench
 
 dir=$(mktemp -d "$(realpath "$WORK")/ballast-bench.XXXXXX")
 trap 'trap "" INT TERM; stop TERM; rm -rf "$dir"' EXIT

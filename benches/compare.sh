@@ -2,7 +2,7 @@
 # Measures Ballast as a cluster runs it, beside the raw disk, tgt, Ceph and other builds.
 #
 #   benches/compare.sh                 the parts main, volumes, variants, large, mysql and idle
-#   benches/compare.sh PART...         any of those, paced, aged, rebuild or mixed
+#   benches/compare.sh PART...         any of those, protocols, paced, aged, rebuild or mixed
 #   benches/compare.sh hold [NAME]     keeps one contender (ballast-3) running, for a profiler
 #
 #   CONTENDERS="tgt-wt ballast-1" PATTERNS="w4k-q1 w4k-q32" benches/compare.sh
@@ -44,6 +44,7 @@ run_part() { # part
     main) compare main "raw tgt-wt ballast-1 ${hook_names[*]} $(other_builds 3) ballast-3" "$all" ;;
     volumes) compare volumes "${hook_names[*]/%/+16vol} $(other_builds 3+16vol) ballast-3+16vol" w4k-q32 ;;
     variants) compare variants "ballast-3 ballast-3+tls ballast-3+nouring ballast-3+16vol ballast-3+fresh" "$busy" ;;
+    protocols) compare protocols "ballast-3 ballast-3+nvme" "$all" ;;
     large) compare large "ballast-1 ballast-1+10x" "$busy" ;;
     mysql) compare mysql "tgt-wt $(other_builds 3) ballast-3" mysql ;;
     paced) compare paced "$(other_builds 3) ballast-3" "w4k-q128@2000 r4k-q128@5000" ;;
@@ -79,8 +80,8 @@ prepare_tools() {
     cargo build --release -p ballast
   fi
   mkdir -p "$TOOLS"
-  build_tool iobench tests/tools/iobench.c tests/tools/initiator.c -liscsi
-  build_tool checkload tests/tools/checkload.c tests/tools/initiator.c -liscsi
+  build_load iobench
+  build_load checkload
   build_tool nouring benches/lib/nouring.c
 }
 
@@ -93,7 +94,7 @@ case ${parts[0]} in
   -h | --help) sed -n '2,11s/^# \{0,1\}//p' "$0"; exit 0 ;;
   hold) [ $# -le 2 ] || usage_error "hold takes one contender" ;;
   *) for part in "${parts[@]}"; do
-    [[ $part =~ ^(main|volumes|variants|large|mysql|paced|aged|rebuild|idle|mixed)$ ]] || usage_error "unknown part $part"
+    [[ $part =~ ^(main|volumes|variants|large|mysql|protocols|paced|aged|rebuild|idle|mixed)$ ]] || usage_error "unknown part $part"
   done ;;
 esac
 [[ $AGED_REST =~ ^[0-9]+$ ]] || usage_error "AGED_REST is not a number of seconds"

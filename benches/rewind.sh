@@ -145,7 +145,7 @@ require qemu-io jq
 [ -n "${BALLAST_BIN:-}" ] || cargo build --release -p ballast
 ballast=${BALLAST_BIN:-target/release/ballast}
 mkdir -p "$TOOLS" "${WORK:=${TMPDIR:-/tmp}}"
-build_tool iobench tests/tools/iobench.c tests/tools/initiator.c -liscsi
+build_load iobench
 
 dir=$(mktemp -d "$(realpath "$WORK")/ballast-bench.XXXXXX")
 export BALLAST_DATA_DIR=$dir/data

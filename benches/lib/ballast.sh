@@ -2,7 +2,7 @@
 # Ballast as the operator deploys it: `pool serve` and `target serve` over TCP.
 # `ballast up` only creates the pools and volumes, except under +unix.
 
-readonly POOL_PORT=7000 TARGET_PORT=10000
+readonly POOL_PORT=7000 TARGET_PORT=10000 NVME_OFFSET=10000
 
 # Reads BINARY-REPLICAS[+OPTION...] from $name. Sets program, replicas, volumes and options, and scales span.
 ballast_parse() {
@@ -12,7 +12,7 @@ ballast_parse() {
   [ -n "$program" ] || usage_error "$name: neither OTHER_BIN nor BINARIES names a binary ${BASH_REMATCH[1]}"
   for option in ${options//+/ }; do
     case $option in
-      tls | nouring | fresh | rebuild | rewind | shared | unix) ;;
+      tls | nouring | nvme | fresh | rebuild | rewind | shared | unix) ;;
       tight | aged | rested)
         [ "$stages" = 0 ] || usage_error "$name: +tight, +aged and +rested exclude each other"
         stages=1 options+=tight+
@@ -45,6 +45,7 @@ ballast_up() {
     require openssl
     pool_accepts "$program" --tls-dir || skip "this binary has no TLS"
   fi
+  if has nvme && [[ $("$program" up --help) != *--nvme-portal* ]]; then skip "this binary has no NVMe/TCP"; fi
   if has fresh; then return; fi
   if has tight; then start_tight_cluster; return; fi
   start_cluster
@@ -136,6 +137,7 @@ launch() { # name command...
 create_volumes() {
   local number flags=()
   for ((number = 0; number < volumes; number++)); do flags+=(--volume "v$number=$((span >> 20))Mi"); done
+  if has nvme; then flags+=(--protocol nvme --nvme-portal "$address:$((TARGET_PORT + NVME_OFFSET))"); fi
   launch up "$program" up --data-dir "$dir/data" --pools "$replicas" --replicas "$replicas" \
     --pool-size "$(pool_mib)Mi" --portal "$address:$TARGET_PORT" "${flags[@]}"
   wait_for $((120 + volumes)) volumes_created
@@ -146,7 +148,7 @@ create_volumes() {
     done
   fi
   if has unix; then
-    jq -r --arg portal "$address:$TARGET_PORT" '.volumes[] | "iscsi://\($portal)/\(.iqn)/0"' "$dir/status.json" >"$dir/urls"
+    volume_urls $TARGET_PORT <"$dir/status.json" >"$dir/urls"
     return
   fi
   stop TERM up
@@ -157,6 +159,15 @@ create_volumes() {
     '{volumes: [.volumes[] | {volume: .id, name, iqn, blocks: (.size_bytes / 4096), replicas: $table[0].peers}]}' \
     "$dir/status.json" >"$dir/volumes.json"
   if has tls; then create_certificates; fi
+}
+
+# Turns a table of volumes into their URLs.
+volume_urls() { # the target's iSCSI port
+  if has nvme; then
+    jq -r --arg portal "$address:$(($1 + NVME_OFFSET))" '.volumes[] | "nvme://\($portal)/\(.iqn)"'
+  else
+    jq -r --arg portal "$address:$1" '.volumes[] | "iscsi://\($portal)/\(.iqn)/0"'
+  fi
 }
 
 # Also true if `ballast up` has died, so that the caller does not wait in vain.
@@ -197,15 +208,17 @@ start_pool() { # number program
 
 # One target per volume, or one for all under +shared. Flags follow crates/operator/src/volumes/objects.rs.
 start_targets() { # program
-  local number=0 table port flags=() split='.volumes[] | {volumes: [.]}'
+  local number=0 table port nvme=() flags=() split='.volumes[] | {volumes: [.]}'
   if has shared; then split=.; fi
   if has tls; then flags+=(--tls-dir "$dir/tls/target"); fi
   while read -r table; do
     port=$((TARGET_PORT + 3 * number))
+    if has nvme; then nvme=(--nvme-portal "$address:$((port + NVME_OFFSET))"); fi
     echo "$table" >"$dir/target-$number.json"
     launch "target-$number" env RUST_LOG=info "$1" target serve --portal "$address:$port" --advertise "$address:$port" \
-      --control "$address:$((port + 1))" --metrics "$address:$((port + 2))" --volumes "$dir/target-$number.json" "${flags[@]}"
-    jq -r --arg portal "$address:$port" '.volumes[] | "iscsi://\($portal)/\(.iqn)/0"' <<<"$table"
+      --control "$address:$((port + 1))" --metrics "$address:$((port + 2))" --volumes "$dir/target-$number.json" \
+      "${flags[@]}" "${nvme[@]}"
+    volume_urls $port <<<"$table"
     number=$((number + 1))
   done < <(jq -c "$split" "$dir/volumes.json") >"$dir/urls"
 }

@@ -17,9 +17,11 @@ require() { # program...
 build_tool() { # name gcc-argument...
   local tool=$TOOLS/$1 source stale=
   shift
-  for source in "$@" tests/tools/initiator.h; do [[ $source == -* || $tool -nt $source ]] || stale=1; done
+  for source in "$@" tests/tools/*.h; do [[ $source == -* || $tool -nt $source ]] || stale=1; done
   [ -z "$stale" ] || { gcc -std=gnu11 -O2 -o "$tool.$$" "$@" && mv "$tool.$$" "$tool"; }
 }
+
+build_load() { build_tool "$1" tests/tools/{"$1",initiator,iscsi,nvme,nvme_queue}.c -liscsi; } # name
 
 wait_for() { # seconds command...
   local deadline=$((SECONDS + $1))

@@ -61,7 +61,7 @@ counters() {
 measure() { # part pattern round
   local rw bs depth rate pids before after result warm=$WARM_SECONDS
   read -r rw bs depth rate < <(pattern_of "$2")
-  [[ -z $rate || ($kind == @(ballast|tgt) && $name != *vol*) ]] || skip "a fixed rate needs a single iSCSI session"
+  [[ -z $rate || ($kind == @(ballast|tgt) && $name != *vol*) ]] || skip "a fixed rate needs a single session"
   [[ $name != *+@(fresh|tight|aged|rested)* ]] || warm=0
   contender before_run "$rw" >&2
   evict "$dir"

@@ -3,7 +3,7 @@
 
 mysql_run() {
   local pids
-  [ -e "$dir/urls" ] || skip "it has no iSCSI volume"
+  grep -qs ^iscsi: "$dir/urls" || skip "it has no iSCSI volume"
   [ "$span" -ge $((256 << 20)) ] || skip "the database needs a volume of 256 MiB"
   [ "$(id -u)" = 0 ] || skip "mounting needs root"
   [[ -e /dev/fuse && -e /dev/loop-control ]] || skip "there is no /dev/fuse or no /dev/loop-control"

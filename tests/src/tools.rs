@@ -117,10 +117,15 @@ pub fn missing_for_own() -> Option<String> {
     })
 }
 
-/// Compiles `tools/NAME.c` with `tools/initiator.c` if the binary is out of date, and returns its path.
+/// Compiles `tools/NAME.c` with the initiators if the binary is out of date, and returns its path.
 pub fn own(name: &str) -> Result<PathBuf> {
     let main = format!("{name}.c");
-    compile(name, &[&main, "initiator.c"], &["initiator.h"], &["-liscsi"])
+    compile(
+        name,
+        &[&main, "initiator.c", "iscsi.c", "nvme.c", "nvme_queue.c"],
+        &["initiator.h", "nvme_queue.h"],
+        &["-liscsi"],
+    )
 }
 
 /// Like [`own`], for a standalone `tools/NAME.c`.

@@ -1,7 +1,7 @@
 /*
  * checkload: a load that knows what every sector must hold.
  *
- *   checkload --url iscsi://HOST:PORT/IQN/LUN [--seed N] [--depth 32] [--span 256M] [--seconds 0] [--mix 45:50:5]
+ *   checkload --url URL [--seed N] [--depth 32] [--span 256M] [--seconds 0] [--mix 45:50:5]
  *             [--state FILE] [--load-state] [--stuck-after 100] [--allow-torn] [--paused] [--may-grow]
  *
  * The unit must be all zeroes at the start, unless --load-state says to go on from the table that an earlier run left in
@@ -18,7 +18,7 @@
  * some read has already returned) and the newest issued before it ended. Anything older is LOST, a mixture of such
  * generations TORN (a fault, unless --allow-torn is given: a target over a page cache cannot help it), anything else WRONG.
  *
- * When the target dies, the session is built again (initiator.c) and what was not answered is issued again.
+ * initiator.h has the URLs. When the target dies, the session is built again and what was not answered is issued again.
  *
  * Commands on stdin, each answered by one line of JSON on stdout: stats, mark (starts a new "gap_since_mark_ms"), pause
  * (answered when nothing is in flight), resume, save (needs pause), verify-all (needs pause), quit. The end of stdin is a

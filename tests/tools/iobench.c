@@ -1,15 +1,15 @@
 /*
- * iobench: measures one pattern of I/O on iSCSI units, through one session each, and prints one line of JSON.
+ * iobench: measures one pattern of I/O on iSCSI or NVMe/TCP units, through one session each, and prints one line of JSON.
  *
- *   iobench --url iscsi://HOST:PORT/IQN/LUN --rw read|write|randread|randwrite|randrw [--bs 4k] [--depth 1] [--seconds 5]
+ *   iobench --url URL --rw read|write|randread|randwrite|randrw [--bs 4k] [--depth 1] [--seconds 5]
  *           [--span 1G] [--warm 0.5] [--sync none|each|fua] [--pids PID,PID...] [--seed N]
  *   iobench --url URL --prefill [--span 1G]        writes the span once, front to back
  *   --ops N instead of --seconds: exactly so many commands, none before (for counting bytes)
  *
- * --url may be repeated. --depth is then the total, divided among the units, with at least one command each.
+ * --url (see initiator.h) may be repeated. --depth is then the total, divided among the units, with at least one command each.
  * --rw randrw: random I/O with 70% reads. "total_ops" counts the commands of the warm-up too; "ops" does not.
  * --rate N: starts N commands per second, evenly spaced and up to --depth at once. Latency counts from the time due.
- * --sync each: a SYNCHRONIZE CACHE(10) after every write, in the same slot; the latency is that of the pair.
+ * --sync each: a SYNCHRONIZE CACHE(10) or Flush after every write, in the same slot; the latency is that of the pair.
  * --sync fua: every write carries FUA. The target's CPU time and disk bytes are those of --pids (/proc/PID/stat, io).
  * Written data is random, so that nothing can shrink it. Exit status 0: no command failed and no connection was lost.
  */
@@ -188,24 +188,23 @@ static void on_done(struct io *io, enum io_result result)
 	in_flight--;
 }
 
-/* Waits for any session, then serves those that have work. After a timeout it serves all, so that they notice a dead target. */
+/* Waits for any session, then serves all, so that they send their keep-alives and notice a dead target. */
 static void serve_sessions(void)
 {
-	struct pollfd fds[MAX_UNITS];
-	int ready;
+	struct pollfd fds[MAX_UNITS * MAX_SESSION_FDS];
+	unsigned first[MAX_UNITS], count = 0;
 
 	if (options.units == 1) {
 		initiator_poll(&units[0].session, in_flight < options.depth ? timer : -1, 100);
 		return;
 	}
 	for (unsigned i = 0; i < options.units; i++) {
-		struct iscsi_context *iscsi = units[i].session.iscsi;
-		fds[i] = (struct pollfd){ .fd = iscsi ? iscsi_get_fd(iscsi) : -1, .events = iscsi ? (short)iscsi_which_events(iscsi) : 0 };
+		first[i] = count;
+		count += initiator_prepare(&units[i].session, fds + count);
 	}
-	ready = poll(fds, options.units, 100);
-	for (unsigned i = 0; i < options.units; i++)
-		if (ready <= 0 || fds[i].revents)
-			initiator_poll(&units[i].session, -1, 0);
+	if (poll(fds, count, 100) >= 0)
+		for (unsigned i = 0; i < options.units; i++)
+			initiator_serve(&units[i].session, fds + first[i]);
 }
 
 /* 0 stops the timer. */
@@ -332,8 +331,11 @@ int main(int argc, char **argv)
 		perror("timerfd_create");
 		return 1;
 	}
-	for (unsigned i = 0; i < options.units; i++)
+	for (unsigned i = 0; i < options.units; i++) {
 		log_in(&units[i].session);
+		for (unsigned earlier = 0; earlier < i; earlier++)
+			initiator_poll(&units[earlier].session, -1, 0); /* for its keep-alives */
+	}
 	/* Mixed: random_next() counts in equal steps, and other seeds are not to be other places of one sequence. */
 	random_state = options.seed;
 	random_state = random_next(&random_state);
