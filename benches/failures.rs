@@ -1,22 +1,25 @@
-//! Measures I/O beside a slow disk and partial network faults, over TCP. See `benches/README.md`.
+//! Measures I/O beside a slow disk, partial network faults and handovers. See `benches/README.md`.
 
 use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use ballast_api::Frontend;
 use ballast_tests::bench::{prefill, random_io};
+use ballast_tests::cluster::{Cluster, Options, own_portal};
 use ballast_tests::lan::{Fault, Lan, TARGET};
 use ballast_tests::load::{CheckedLoad, LoadOptions};
 use ballast_tests::process::PATIENCE;
 use ballast_tests::runner::{self, Outcome, TestResult};
-use ballast_tests::skip_if;
+use ballast_tests::targets::Pair;
+use ballast_tests::{skip_if, tools};
 
 const SPAN: u64 = 128 << 20;
 const ROUNDS: usize = 5;
 const SECONDS: u32 = 4;
 
 fn main() -> ExitCode {
-    runner::main(&[("slow_disk", slow_disk), ("network_faults", network_faults)])
+    runner::main(&[("slow_disk", slow_disk), ("network_faults", network_faults), ("handover", handover)])
 }
 
 fn print(what: &str, mut values: Vec<f64>) {
@@ -70,6 +73,30 @@ fn network_faults() -> TestResult {
             report.expect_clean().map(|()| report.gap_since_mark_ms / 1000.0)
         };
         print(&format!("seconds of pause, {name}"), (0..3).map(|_| round()).collect::<Result<_>>()?);
+    }
+    Ok(Outcome::Passed)
+}
+
+/// The longest time without a response around the SIGTERM of a target that has a standby.
+fn handover() -> TestResult {
+    skip_if!(tools::missing_for_own());
+    for protocol in [Frontend::Iscsi, Frontend::Nvme] {
+        let volumes = Options::with_volumes(&[("v", "256Mi")]);
+        let cluster = Cluster::start(Options { protocol: Some(protocol), standby: Some(own_portal()), ..volumes })?;
+        let options = LoadOptions::new(cluster.load_url("v", protocol), 1, SPAN, cluster.scratch());
+        let mut load = CheckedLoad::start(&LoadOptions { depth: 4, ..options })?;
+        let (mut quiet, mut pauses) = (Vec::new(), Vec::new());
+        for _ in 0..2 * ROUNDS {
+            let pair = Pair::find(&cluster, "v")?;
+            load.mark()?;
+            std::thread::sleep(Duration::from_secs(2));
+            quiet.push(load.mark()?.gap_since_mark_ms / 1000.0);
+            pair.hand_over()?;
+            pauses.push(load.wait_progress(100, PATIENCE)?.gap_since_mark_ms / 1000.0);
+        }
+        load.finish()?.expect_clean()?;
+        print(&format!("seconds of pause, {protocol}, handover"), pauses);
+        print(&format!("seconds of pause, {protocol}, no handover"), quiet);
     }
     Ok(Outcome::Passed)
 }

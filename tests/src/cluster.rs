@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicU16, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
+use ballast_api::{Frontend, nvme};
 use tempfile::TempDir;
 
 use crate::process::{self, PATIENCE, Signal};
@@ -30,6 +31,11 @@ pub fn own_portal() -> SocketAddr {
     SocketAddr::V4(SocketAddrV4::new(address, PORT.fetch_add(1, Ordering::Relaxed)))
 }
 
+/// The NVMe/TCP portal beside an iSCSI portal: 4420 for 3260, and so on.
+fn nvme_portal(iscsi: SocketAddr) -> SocketAddr {
+    SocketAddr::new(iscsi.ip(), iscsi.port() + (nvme::PORT - 3260))
+}
+
 /// The cluster's configuration.
 pub struct Options {
     /// Number of pools.
@@ -46,6 +52,8 @@ pub struct Options {
     pub more_portals: Vec<SocketAddr>,
     /// The portal of a standby target.
     pub standby: Option<SocketAddr>,
+    /// The protocol of the volumes. If it is set, the targets listen for both protocols.
+    pub protocol: Option<Frontend>,
     /// The network namespace to run in.
     pub network: Option<String>,
     /// The directory of CHAP accounts. Without it, logins need no authentication.
@@ -67,6 +75,7 @@ impl Default for Options {
             portal: own_portal(),
             more_portals: Vec::new(),
             standby: None,
+            protocol: None,
             network: None,
             chap: None,
             rebuild_rate: None,
@@ -123,6 +132,15 @@ impl Cluster {
         format!("iscsi://{}/{}/0", self.portal(), iqn(volume))
     }
 
+    /// A volume's URL for the harness's own tools, with the portals of both targets.
+    pub fn load_url(&self, volume: &str, protocol: Frontend) -> String {
+        let is_nvme = protocol == Frontend::Nvme;
+        let portals = std::iter::once(self.portal()).chain(self.options.standby);
+        let portals = portals.map(|portal| if is_nvme { nvme_portal(portal) } else { portal });
+        let portals = portals.map(|portal| portal.to_string()).collect::<Vec<_>>().join(",");
+        format!("{protocol}://{portals}/{}{}", protocol.qualify(volume), if is_nvme { "" } else { "/0" })
+    }
+
     /// A `ballast` command with the global arguments set.
     pub fn ballast(&self, arguments: &[&str]) -> Result<Command> {
         let mut command = Command::new(tools::ballast()?);
@@ -150,6 +168,10 @@ impl Cluster {
         }
         if let Some(standby) = options.standby {
             command.args(["--standby", &standby.to_string()]);
+        }
+        if let Some(protocol) = options.protocol {
+            command.arg(format!("--protocol={protocol}")).arg(format!("--nvme-portal={}", nvme_portal(options.portal)));
+            command.args(options.standby.map(|standby| format!("--nvme-standby={}", nvme_portal(standby))));
         }
         for (name, size) in &options.volumes {
             command.args(["--volume", &format!("{name}={size}")]);

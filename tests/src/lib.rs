@@ -1,6 +1,7 @@
 //! The system test harness: runs the real `ballast` binary with real initiators, and injects crashes.
 //!
 //! * [`cluster`] - runs `ballast up` in a temporary directory, and kills its processes by name
+//! * [`targets`] - the roles of a target and its standby, and handovers
 //! * [`lan`] - standalone pools and a target in network namespaces, with faulty links and slow disks
 //! * [`load`] - a workload that verifies the contents of every sector (`tools/checkload.c`)
 //! * [`mod@bench`] - the benchmark workload (`tools/iobench.c`)
@@ -35,6 +36,7 @@ pub mod runner;
 pub mod scratch;
 pub mod status;
 pub mod strike;
+pub mod targets;
 pub mod tgt;
 pub mod tools;
 pub mod uml;

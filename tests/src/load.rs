@@ -60,7 +60,7 @@ impl Report {
 
 /// The workload's configuration.
 pub struct LoadOptions {
-    /// The LUN's iSCSI URL.
+    /// The volume's URL, as `tools/initiator.h` describes it.
     pub url: String,
     /// Determines the commands and their data.
     pub seed: u64,

@@ -3,8 +3,9 @@
 use std::time::Duration;
 
 use ballast_test_support::Rng;
-use ballast_tests::process::{Signal, signal};
+use ballast_tests::process::{Signal, alive, signal};
 use ballast_tests::status::Status;
+use ballast_tests::targets::Pair;
 
 use crate::disks::Disks;
 use crate::network::Network;
@@ -19,7 +20,14 @@ pub(crate) enum Fault {
     PowerLossEverywhere,
     Kill(usize),
     Freeze(usize),
+    /// Kills the target that serves the volume.
     KillTarget,
+    /// Sends SIGTERM to that target. Without a standby, that is a plain restart.
+    Handover,
+    /// The same, and then kills one of the two targets.
+    InterruptedHandover {
+        kills_successor: bool,
+    },
     Slow(usize),
     SlowEverywhere,
     /// The pool exchanges nothing with other pools.
@@ -39,7 +47,7 @@ impl Fault {
     /// `pools` lists a pool once for each chance that it has.
     pub(crate) fn choose(pools: &[usize], random: &mut Rng) -> Self {
         let pool = *random.pick(pools);
-        match random.below(17) {
+        match random.below(21) {
             0 | 1 => Self::PowerLoss(pool),
             2 => Self::PowerLossEverywhere,
             3 => Self::Kill(pool),
@@ -51,6 +59,8 @@ impl Fault {
             12 => Self::Partition(pool),
             13 => Self::OneWay(pool),
             14 => Self::ResetConnections,
+            15 | 16 => Self::Handover,
+            17 | 18 => Self::InterruptedHandover { kills_successor: random.percent(50) },
             _ => Self::Rot,
         }
     }
@@ -62,11 +72,16 @@ pub(crate) struct Injector<'a> {
     network: &'a Network,
     /// The processes at the start of the round, without those that were killed since.
     status: Status,
+    /// The names of the serving target and its successor.
+    targets: [&'static str; 2],
+    /// Whether a kill has hit a handover that was still running.
+    pub(crate) has_interrupted: bool,
 }
 
 impl<'a> Injector<'a> {
-    pub(crate) fn new(disks: &'a [Disks], network: &'a Network, status: Status) -> Self {
-        Self { disks, network, status }
+    pub(crate) fn new(disks: &'a [Disks], network: &'a Network, status: Status, pair: Option<&Pair>) -> Self {
+        let targets = pair.map_or(["target", "standby"], |pair| [pair.serving.name, pair.standby.name]);
+        Self { disks, network, status, targets, has_interrupted: false }
     }
 
     fn signal(&mut self, name: &str, which: Signal) {
@@ -76,6 +91,7 @@ impl<'a> Injector<'a> {
 
     pub(crate) fn inject(&mut self, fault: Fault, random: &mut Rng) {
         let all = 0..self.disks.len();
+        let [serving, successor] = self.targets;
         match fault {
             Fault::PowerLoss(pool) => {
                 self.disks[pool].media().cut_power(&mut Rng::new(random.next_u64()));
@@ -84,7 +100,14 @@ impl<'a> Injector<'a> {
             Fault::PowerLossEverywhere => all.for_each(|pool| self.inject(Fault::PowerLoss(pool), random)),
             Fault::Kill(pool) => self.signal(&format!("pool-{pool}"), Signal::KILL),
             Fault::Freeze(pool) => self.signal(&format!("pool-{pool}"), Signal::STOP),
-            Fault::KillTarget => self.signal("target", Signal::KILL),
+            Fault::KillTarget => self.signal(serving, Signal::KILL),
+            Fault::Handover => self.signal(serving, Signal::TERM),
+            Fault::InterruptedHandover { kills_successor } => {
+                self.signal(serving, Signal::TERM);
+                std::thread::sleep(Duration::from_millis(20 + (random.below(1000) >> random.below(4))));
+                self.has_interrupted |= self.status.pid(serving).is_some_and(alive);
+                self.signal(if kills_successor { successor } else { serving }, Signal::KILL);
+            }
             Fault::Slow(pool) => self.disks[pool].media().flush_delay = Duration::from_millis(200 + random.below(1800)),
             Fault::SlowEverywhere => all.for_each(|pool| self.inject(Fault::Slow(pool), random)),
             Fault::ReadErrors { pool, every } => self.disks[pool].media().unreadable = Some(every),

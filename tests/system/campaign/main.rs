@@ -5,9 +5,11 @@
 //! of the volume, its snapshots and its recorded seconds must be readable.
 //!
 //! `CAMPAIGN_SECONDS` (120) sets the duration, and `CAMPAIGN_SEED` the order. `CAMPAIGN_ONLY` selects the
-//! operations whose name contains it.
+//! operations whose name contains it. The seed also chooses the first protocol, and one operation changes it;
+//! `CAMPAIGN_PROTOCOL` fixes it instead. `CAMPAIGN_STANDBY=0` runs a single target.
 
 mod clocks;
+mod coverage;
 mod disks;
 mod faults;
 mod fuse;
@@ -23,12 +25,13 @@ use std::process::{Command, ExitCode};
 use std::time::Instant;
 
 use anyhow::{Context as _, ensure};
+use ballast_api::Frontend;
 use ballast_test_support::Rng;
 use ballast_tests::runner::{self, Outcome, TestResult};
 use ballast_tests::strike::Campaign;
 use ballast_tests::{skip_if, tools};
 
-use crate::operations::OPERATIONS;
+use crate::operations::{CHANGE_PROTOCOL, OPERATIONS};
 use crate::rig::Rig;
 
 /// Set once the process has its own mount namespace, with which its mounts end.
@@ -52,21 +55,27 @@ fn commands_during_faults_lose_no_block() -> TestResult {
     let can_mount = env::var_os(UNSHARED).is_some() && Path::new("/dev/fuse").exists();
     skip_if!((!can_mount).then(|| String::from("needs root and /dev/fuse")));
     let mut campaign = Campaign::from_environment("CAMPAIGN", 120)?;
-    println!("campaign: {}", campaign.settings());
-    let mut rig = Rig::start(campaign.seed())?;
-    let (mut round, mut left) = (0, Vec::new());
+    let fixed = env::var("CAMPAIGN_PROTOCOL").ok().map(|name| name.parse::<Frontend>());
+    let fixed = fixed.transpose().context("CAMPAIGN_PROTOCOL")?;
+    let seeded = *campaign.random.pick(&[Frontend::Iscsi, Frontend::Nvme]);
+    let protocol = fixed.unwrap_or(seeded);
+    let has_standby = env::var("CAMPAIGN_STANDBY").unwrap_or_default() != "0";
+    println!("campaign: {}, starting over {protocol}", campaign.settings());
+    let mut rig = Rig::start(campaign.seed(), protocol, has_standby)?;
+    let (mut round, mut left) = (0, Vec::<(&str, _)>::new());
     let only = env::var("CAMPAIGN_ONLY").unwrap_or_default();
     while !campaign.is_out_of_time() {
         // Every operation runs once before any runs again.
         if left.is_empty() {
             left.extend(OPERATIONS.into_iter().filter(|(name, _)| name.contains(&only)));
+            left.retain(|(name, _)| fixed.is_none() || *name != CHANGE_PROTOCOL);
             ensure!(!left.is_empty(), "CAMPAIGN_ONLY selects no operation");
         }
         let (name, operation) = left.swap_remove(campaign.random.index(left.len()));
         let (mut random, started) = (Rng::new(campaign.random.next_u64()), Instant::now());
         round += 1;
         let result = operation(&mut rig, &mut random).and_then(|()| rig.check_volume());
-        result.with_context(|| format!("round {round}: {name}, {}", campaign.settings()))?;
+        result.with_context(|| format!("round {round}: {name} over {}, {}", rig.protocol, campaign.settings()))?;
         println!("campaign: round {round}: {name} passed in {} s", started.elapsed().as_secs());
     }
     rig.finish().with_context(|| format!("after round {round}, {}", campaign.settings()))?;

@@ -1,6 +1,7 @@
 //! What users do during the faults. A new feature joins the campaign by adding an operation here.
 
 use anyhow::{Context as _, Result};
+use ballast_api::Frontend;
 use ballast_test_support::Rng;
 
 use crate::rig::{Contents, Rig};
@@ -10,7 +11,7 @@ use crate::undo;
 type Operation = fn(&mut Rig, &mut Rng) -> Result<()>;
 
 /// Those that delete a replica are listed twice.
-pub(crate) const OPERATIONS: [(&str, Operation); 20] = [
+pub(crate) const OPERATIONS: [(&str, Operation); 21] = [
     ("scale", scale),
     ("scale", scale),
     ("drain", drain),
@@ -31,7 +32,9 @@ pub(crate) const OPERATIONS: [(&str, Operation); 20] = [
     ("undo in a full pool", undo::full_pool),
     ("backup", backup),
     ("export", export),
+    (CHANGE_PROTOCOL, change_protocol),
 ];
+pub(crate) const CHANGE_PROTOCOL: &str = "change the protocol";
 const MAX_SNAPSHOTS: usize = 3;
 
 fn scale(rig: &mut Rig, random: &mut Rng) -> Result<()> {
@@ -48,6 +51,17 @@ fn drain(rig: &mut Rig, random: &mut Rng) -> Result<()> {
 fn grow(rig: &mut Rig, random: &mut Rng) -> Result<()> {
     let bytes = rig.cluster.status()?.volume("v").context("the volume is gone")?.size_bytes;
     rig.complete(&format!("volume grow v {}", bytes + (1 << 20)), random)
+}
+
+fn change_protocol(rig: &mut Rig, random: &mut Rng) -> Result<()> {
+    let now = rig.record()?;
+    rig.log_out()?;
+    let other = if rig.protocol == Frontend::Nvme { Frontend::Iscsi } else { Frontend::Nvme };
+    rig.complete(&format!("volume set v --protocol {other}"), random)?;
+    rig.protocol = other;
+    rig.log_in(&now)?;
+    rig.check_volume()?;
+    rig.hand_over()
 }
 
 /// Creates something called `name` during faults. A command that has failed may still have taken effect.
@@ -140,7 +154,7 @@ fn export(rig: &mut Rig, random: &mut Rng) -> Result<()> {
     let image = rig.cluster.scratch().join("export.img");
     rig.complete(&format!("volume export v {}{option}", image.display()), random)?;
     rig.holders()?;
-    rig.run(&format!("volume import {} {} --raw", contents.0, image.display()))?;
+    rig.run(&format!("volume import {} {} --raw --protocol {}", contents.0, image.display(), rig.protocol))?;
     std::fs::remove_file(image)?;
     rig.check_copy(&contents)
 }
@@ -153,6 +167,6 @@ fn backup(rig: &mut Rig, random: &mut Rng) -> Result<()> {
         rig.run(&format!("backup create v --name {name}"))?;
     }
     rig.write_more()?;
-    rig.complete(&format!("backup restore {name} {}", now.0), random)?;
+    rig.complete(&format!("backup restore {name} {} --protocol {}", now.0, rig.protocol), random)?;
     rig.check_copy(&now)
 }

@@ -1,5 +1,6 @@
 //! A local cluster on [`Disks`], with the volume `v` under a checked load.
 
+use std::collections::HashMap;
 use std::fs;
 use std::path::PathBuf;
 use std::process::Command;
@@ -7,14 +8,17 @@ use std::thread::{scope, sleep};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
+use ballast_api::Frontend;
 use ballast_test_support::Rng;
-use ballast_tests::cluster::{Cluster, Options};
+use ballast_tests::cluster::{Cluster, Options, own_portal};
 use ballast_tests::load::{CheckedLoad, LoadOptions, Report, verify_again};
 use ballast_tests::process::{self, PATIENCE as TIMEOUT};
+use ballast_tests::targets::Pair;
 use ballast_tests::tools;
 use fuser::BackgroundSession;
 
 use crate::clocks::Clocks;
+use crate::coverage::Handovers;
 use crate::disks::Disks;
 use crate::faults::{Fault, Injector, NORMAL_FLUSH};
 use crate::fuse::{PoolDirectory, file_name};
@@ -43,6 +47,10 @@ pub(crate) struct Rig {
     /// Oldest first. Each snapshot has the name of its contents.
     pub(crate) snapshots: Vec<Contents>,
     recorded: u64,
+    /// That of `v` and of its copies.
+    pub(crate) protocol: Frontend,
+    has_standby: bool,
+    handovers: HashMap<Frontend, Handovers>,
 }
 
 fn pool_number(name: &str) -> Option<usize> {
@@ -55,33 +63,63 @@ fn expect_right_data(report: &Report) -> Result<()> {
 }
 
 impl Rig {
-    pub(crate) fn start(seed: u64) -> Result<Self> {
+    pub(crate) fn start(seed: u64, protocol: Frontend, has_standby: bool) -> Result<Self> {
         // A small cache, so that reads reach the disks.
         let options = Options {
             pools: POOLS.len() as u32,
             pool_size: "128Mi",
             arguments: &["--cache", "1Mi"],
+            protocol: Some(protocol),
+            standby: has_standby.then(own_portal),
             ..Options::with_volumes(&[("v", "16Mi")])
         };
         let cluster = Cluster::stopped(options)?;
         let options = LoadOptions {
             depth: 2,
             may_grow: true,
-            ..LoadOptions::new(cluster.url("v"), seed, SPAN, cluster.scratch())
+            ..LoadOptions::new(cluster.load_url("v", protocol), seed, SPAN, cluster.scratch())
         };
         let (mounts, disks, snapshots) = Default::default();
         let network = Network::start(&cluster.data_dir(), POOLS.len())?;
         let rotting = seed as usize % POOLS.len();
         let mut up = cluster.up_command()?;
         let clocks = Clocks::attach(&mut up, cluster.scratch())?;
-        let mut rig =
-            Self { load: None, options, cluster, mounts, disks, network, clocks, rotting, snapshots, recorded: 0 };
+        let mut rig = Self {
+            load: None,
+            options,
+            cluster,
+            mounts,
+            disks,
+            network,
+            clocks,
+            rotting,
+            snapshots,
+            recorded: 0,
+            protocol,
+            has_standby,
+            handovers: HashMap::new(),
+        };
         POOLS.into_iter().try_for_each(|(count, legs)| rig.create_pool(count, legs))?;
         rig.cluster.spawn_command(up)?;
         rig.cluster.wait_whole(TIMEOUT)?;
         rig.load = Some(CheckedLoad::start(&rig.options)?);
         rig.load()?.wait_progress(500, TIMEOUT)?;
+        rig.hand_over()?;
         Ok(rig)
+    }
+
+    fn pair(&self) -> Result<Option<Pair>> {
+        self.has_standby.then(|| Pair::find(&self.cluster, "v")).transpose()
+    }
+
+    /// A handover under load and without faults, so that even a short run completes one over each protocol it uses.
+    pub(crate) fn hand_over(&mut self) -> Result<()> {
+        let Some(pair) = self.pair()? else { return Ok(()) };
+        let before = self.load()?.stats()?;
+        pair.hand_over()?;
+        let after = self.load()?.wait_progress(100, TIMEOUT)?;
+        ensure!(after.errors == before.errors, "I/O failed during a handover: {after:?}");
+        self.cluster.wait_replaced(pair.serving.name, pair.serving.pid).map(drop)
     }
 
     fn create_pool(&mut self, count: u64, legs: u64) -> Result<()> {
@@ -138,9 +176,14 @@ impl Rig {
         if faults.contains(&Fault::Rot) {
             self.rot(random)?;
         }
+        let pair = self.pair()?;
         let (mut command, status) = (self.command(line)?, self.cluster.status()?);
-        let output = scope(|scope| {
-            let mut injector = Injector::new(&self.disks, &self.network, status);
+        let interrupts = faults.iter().any(|fault| matches!(fault, Fault::InterruptedHandover { .. }));
+        let stops_target = interrupts || faults.contains(&Fault::Handover);
+        let (output, exit, has_interrupted) = scope(|scope| {
+            let leaving = if stops_target { pair.as_ref() } else { None };
+            let watcher = scope.spawn(move || leaving.map(Pair::wait_for_exit));
+            let mut injector = Injector::new(&self.disks, &self.network, status, pair.as_ref());
             let (before, after) = faults.split_at(random.index(faults.len()));
             before.iter().for_each(|fault| injector.inject(*fault, random));
             let running = scope.spawn(|| process::run_any(&mut command, 2 * TIMEOUT));
@@ -149,9 +192,23 @@ impl Rig {
                 injector.inject(*fault, random);
             }
             sleep(Duration::from_millis(1000 + random.below(5000)));
+            let has_interrupted = injector.has_interrupted;
             drop(injector);
-            running.join().expect("the command's thread does not panic")
-        })?;
+            let output = running.join().expect("the command's thread does not panic");
+            (output, watcher.join().expect("the watcher does not panic"), has_interrupted)
+        });
+        let output = output?;
+        // A target without sessions just exits.
+        if let Some(is_handed_over) = exit.transpose()?
+            && self.load.is_some()
+        {
+            let handovers = self.handovers.entry(self.protocol).or_default();
+            if interrupts {
+                handovers.interrupted.count(has_interrupted);
+            } else {
+                handovers.completed.count(is_handed_over);
+            }
+        }
         let is_online = || self.cluster.pools().is_ok_and(|pools| pools.iter().all(|pool| pool.state == "Online"));
         ensure!(process::wait_until(TIMEOUT, is_online), "a pool did not recover: {:?}", self.cluster.pools());
         Ok(output.status.success())
@@ -215,6 +272,7 @@ impl Rig {
     pub(crate) fn log_in(&mut self, contents: &Contents) -> Result<()> {
         fs::copy(self.table(contents), &self.options.state)?;
         self.cluster.wait_whole(TIMEOUT)?;
+        self.options.url = self.cluster.load_url("v", self.protocol);
         self.load = Some(CheckedLoad::start(&self.options.to_verify())?);
         Ok(())
     }
@@ -230,8 +288,11 @@ impl Rig {
 
     /// Reads all of a volume, which must hold `contents`.
     pub(crate) fn compare(&self, volume: &str, contents: &Contents) -> Result<()> {
-        let options =
-            LoadOptions { url: self.cluster.url(volume), state: self.table(contents), ..self.options.to_verify() };
+        let options = LoadOptions {
+            url: self.cluster.load_url(volume, self.protocol),
+            state: self.table(contents),
+            ..self.options.to_verify()
+        };
         verify_again(&options)?.expect_clean().with_context(|| format!("in the volume {volume}"))
     }
 
@@ -253,6 +314,8 @@ impl Rig {
         std::mem::take(&mut self.snapshots).iter().try_for_each(|snapshot| self.check_snapshot(snapshot))?;
         self.run("volume verify v")?;
         ensure!(self.network.relayed_bytes() > 0, "the pools did not use the relays");
+        println!("campaign: handovers during faults: {:?}", self.handovers);
+        self.handovers.values().try_for_each(Handovers::check)?;
         self.cluster.stop()
     }
 }

@@ -134,6 +134,7 @@ fn fill(rig: &mut Rig) -> Result<()> {
     rig.run("volume clone v filler filler")?;
     rig.run("volume snapshot delete v filler")?;
     rig.run("volume grow filler 1Gi")?;
+    rig.run("volume set filler --protocol iscsi")?;
     rig.holders()?;
     let mut write = Command::new("qemu-img");
     write.args("bench -f raw -w -d 2 -s 1M -c 1024 --pattern 0".split(' ')).arg(rig.cluster.url("filler"));
