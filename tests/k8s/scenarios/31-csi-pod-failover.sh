@@ -91,8 +91,9 @@ only_stamp_is() { # node: for ten seconds, during which the pod's own stamping i
 }
 signal_stamp() { node_exec "$1" pkill "-$2" -f '^sh -c while sleep 1'; } # node signal
 saw_no_error() { ! node_exec "$1" dmesg | tail -n "+$2" | grep -iE 'ext4-fs.*error|I/O error|aborted journal'; } # node first-line
-# A running kubelet would unstage the volume on its return, before the queued writes are tried.
-cut_off() { service_stop "$1" kubelet && node_cut "$1"; }
+signal_plugin() { node_exec "$1" pkill "-$2" -f '^ballast csi node'; } # node signal
+# On its return, a running kubelet or node plugin could end the session before the queued writes are tried.
+cut_off() { service_stop "$1" kubelet && signal_plugin "$1" STOP && node_cut "$1"; }
 login_is_refused() { NODE=$1 refusals_exceed $CLAIM 0; } # node
 
 csi_begin csi-failover
@@ -127,6 +128,7 @@ check "the new pod stops stamping" signal_stamp "$new" STOP
 check "$old is connected again" node_mend "$old"
 eventually 120 "the target refuses its login" login_is_refused "$old"
 check "no later write of $old lands" only_stamp_is "$new"
+check "its node plugin resumes" signal_plugin "$old" CONT
 check "its kubelet returns" service_start "$old" kubelet
 check "the new pod stamps again" signal_stamp "$new" CONT
 verify_rows
