@@ -17,7 +17,8 @@ fn main() -> Result<(), Box<dyn Error>> {
     println!("cargo:rerun-if-changed=proto");
     let frozen = Frozen::parse(&std::fs::read_to_string(FROZEN)?);
     let data_path = ["proto/replica.proto", "proto/rebuild.proto", "proto/integrity.proto", "proto/copies.proto"];
-    compile(&[data_path.as_slice(), &["proto/attachment.proto", "proto/snapshot.proto"]].concat(), false, &frozen)?;
+    let others = ["proto/succession.proto", "proto/attachment.proto", "proto/snapshot.proto"];
+    compile(&[data_path.as_slice(), &others].concat(), false, &frozen)?;
     // With default methods, a new RPC does not break existing implementations of a service's trait.
     // They would change the signatures of streaming RPCs, which this file does not have.
     compile(&["proto/control.proto"], true, &frozen)

@@ -10,6 +10,7 @@
 //! Ids are UUIDs, endpoints are `host:port` or `unix:/path`, and `blocks` counts 4 KiB. A volume may also have `readOnly`, and
 //! the I/O limits `maxIOPS` and `maxMiBPerSecond`, which only this file sets. An unknown key gets a warning, because a newer
 //! control plane may write more. One that looks like a restriction makes the file invalid.
+//! An NQN in `iqn`, or in its synonym `nqn`, selects NVMe/TCP.
 //!
 //! A hint is optional. After a missing or invalid file, the process logs it, starts, and waits for the control plane.
 
@@ -18,7 +19,7 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use ballast_api::control::{Peer as WirePeer, TargetVolume};
-use ballast_api::{IoLimits, PoolId, VolumeId};
+use ballast_api::{Frontend, IoLimits, PoolId, VolumeId};
 use ballast_input::{KeyError, Keys, WarningLog, Warnings, json, text};
 use ballast_rpc::{Endpoint, EndpointError};
 use serde::Deserialize;
@@ -42,7 +43,17 @@ const VOLUMES_FILE: Keys = Keys::new("key", &["volumes"]).safety(RESTRICTIONS).p
 const PEER_KEYS: Keys = Keys::new("key", &["pool", "endpoint"]).safety(RESTRICTIONS).permissions(PERMISSIONS);
 const VOLUME_KEYS: Keys = Keys::new(
     "key",
-    &["volume", "name", "iqn", "blocks", "replicas", READ_ONLY, IoLimits::IOPS_KEY, IoLimits::MIB_PER_SECOND_KEY],
+    &[
+        "volume",
+        "name",
+        "iqn",
+        "nqn",
+        "blocks",
+        "replicas",
+        READ_ONLY,
+        IoLimits::IOPS_KEY,
+        IoLimits::MIB_PER_SECOND_KEY,
+    ],
 )
 .safety(RESTRICTIONS)
 .permissions(PERMISSIONS)
@@ -116,6 +127,7 @@ struct Peer {
 struct Volume {
     volume: VolumeId,
     name: String,
+    #[serde(alias = "nqn")]
     iqn: String,
     blocks: u64,
     replicas: Vec<Peer>,
@@ -196,7 +208,8 @@ fn wire(path: &Path, volume: Volume) -> Result<TargetVolume, HintError> {
         volume: volume.volume.to_bytes(),
         replicas: volume.replicas.iter().map(replica).collect::<Result<_, _>>()?,
         name: volume.name,
-        iqn: volume.iqn.to_lowercase(),
+        // Unlike an IQN, an NQN is case-sensitive.
+        iqn: if Frontend::of_name(&volume.iqn) == Frontend::Nvme { volume.iqn } else { volume.iqn.to_lowercase() },
         blocks: volume.blocks,
         read_only: volume.read_only,
         closed: false,
@@ -303,6 +316,14 @@ mod tests {
         format!(
             r#"{{"volumes": [{{"volume": "{VOLUME}", "name": "db", "iqn": "iqn.a", "blocks": 1, "replicas": [], {fields}}}]}}"#
         )
+    }
+
+    #[test]
+    fn an_nqn_keeps_its_case_under_either_key() {
+        for name in [r#""iqn": "nqn.a:Db""#, r#""NQN": "nqn.a:Db""#] {
+            let text = volumes_with(r#""readOnly": false"#).replace(r#""iqn": "iqn.a""#, name);
+            assert_eq!(volumes(Some(file(&text).path())).unwrap()[0].iqn, "nqn.a:Db");
+        }
     }
 
     #[test]

@@ -42,6 +42,13 @@ impl Saved {
     }
 }
 
+impl Attachments {
+    /// The list in the state that a volume's leader reports; `None` if the volume was never attached.
+    pub fn from_state(state: Bytes) -> Option<Arc<Self>> {
+        Saved::decode(state).attachments
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use proptest::collection::vec;

@@ -1,12 +1,13 @@
-//! An iSCSI target: RFC 7143 over TCP, and SPC-4 and SBC-3 on top of a [`BlockDevice`].
+//! A target that serves a [`BlockDevice`] over iSCSI (RFC 7143, SPC-4 and SBC-3) or NVMe/TCP.
 //!
 //! ```text
 //! volume/   the target process: serves Raft volumes, with its control service and standby
 //! server/   sockets, the sessions of all targets, shutdown
+//! nvme/     queue, authentication and controller state machines, and I/O commands
 //! iscsi/    PDU codec, login and session state machines; no I/O
 //! scsi/     CDB -> command -> device call -> status and sense
 //! ```
-//! Each layer imports only from those below it. `server`, `iscsi` and `scsi` access a volume only
+//! Each layer imports only from those below it. All but `volume` access a volume only
 //! through the trait, which [`ballast_client`] defines and implements.
 
 mod compat;
@@ -14,6 +15,7 @@ pub mod iscsi;
 pub mod latency;
 pub mod memory;
 pub mod metrics;
+mod nvme;
 pub mod scsi;
 pub mod server;
 pub mod volume;

@@ -13,6 +13,7 @@ mod all {
     mod latency;
     mod limits;
     mod metrics;
+    mod nvme;
     mod reservations;
     mod sessions;
 }

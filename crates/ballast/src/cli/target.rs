@@ -10,15 +10,18 @@ use super::values;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum TargetCommand {
-    /// Serve volumes over iSCSI until SIGTERM (started by `ballast up` or the operator)
+    /// Serve volumes over iSCSI and NVMe/TCP until SIGTERM (started by `ballast up` or the operator)
     Serve(TargetServeArgs),
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct TargetServeArgs {
-    /// Listen address for initiators; repeatable for multipath
+    /// Listen address for iSCSI initiators; repeatable for multipath
     #[arg(long = "portal", required = true, value_name = "ADDRESS:PORT", value_parser = values::address)]
     pub(crate) portals: Vec<SocketAddr>,
+    /// Listen address for NVMe/TCP hosts; repeatable. It serves the volumes whose "iqn" is an NQN
+    #[arg(long = "nvme-portal", value_name = "ADDRESS:PORT", value_parser = values::address)]
+    pub(crate) nvme_portals: Vec<SocketAddr>,
     /// Address to report in discovery instead of the one connected to, for example that of a Service
     #[arg(long, value_name = "ADDRESS:PORT", value_parser = values::address)]
     pub(crate) advertise: Option<SocketAddr>,
@@ -35,6 +38,10 @@ pub(crate) struct TargetServeArgs {
     /// the first portal's port
     #[arg(long, value_name = "ADDRESS")]
     pub(crate) standby: Option<IpAddr>,
+    /// Overlap with the previous and the next target: wait up to 15 seconds at startup for the previous
+    /// one to leave, and serve for up to 10 seconds after SIGTERM until the next has taken over
+    #[arg(long)]
+    pub(crate) handover: bool,
     #[command(flatten)]
     pub(crate) rules: TargetRules,
     /// Control endpoint: unix:PATH or ADDRESS:PORT, for example 0.0.0.0:7777 or `[::]:7777`
@@ -55,7 +62,7 @@ pub(crate) struct TargetServeArgs {
 /// Access and timeout settings of a target.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct TargetRules {
-    /// Allow only this initiator to log in; repeatable [default: all]
+    /// Allow only this IQN or host NQN to log in; repeatable [default: all]
     #[arg(long = "initiator", value_name = "IQN", value_parser = values::initiator)]
     pub(crate) initiators: Vec<String>,
     /// How long I/O waits for a quorum before it fails and the initiator retries. Linux abandons a

@@ -1,4 +1,4 @@
-//! `ballast target serve`: the iSCSI target and its control service.
+//! `ballast target serve`: the target and its control service.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -22,6 +22,8 @@ pub(super) async fn run(args: TargetServeArgs) -> anyhow::Result<()> {
     let changes = file.map(|file| Arc::new(move || hints::reload_volumes(&file)) as Changes);
     let mut features = Features::default();
     features.require_attachment = args.require_attachment;
+    features.handover = args.handover;
+    features.nvme_portals = args.nvme_portals.iter().copied().map(listen::address).collect();
     features.limits = args.volumes.clone().map(|file| Arc::new(move || hints::limits(&file)) as LimitSource);
     let TargetServeArgs { portals, advertise, chap, metrics, standby, rules, .. } = args;
     let portals: Vec<SocketAddr> = portals.into_iter().map(listen::address).collect();

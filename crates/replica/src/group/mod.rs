@@ -23,6 +23,7 @@ mod scan;
 pub(crate) mod shedding;
 mod sizes;
 mod steward;
+mod succession;
 mod verifier;
 pub(crate) mod verify;
 pub(crate) mod write_pause;

@@ -10,9 +10,17 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use ballast_api::Epoch;
 use ballast_api::replica::OwnerReply;
 
+use super::succession::Notices;
+
 /// The owner's stream, if there is one.
 #[derive(Clone, Debug, Default)]
-pub struct OwnerSlot(Arc<Mutex<Option<Owner>>>);
+pub struct OwnerSlot(Arc<Slot>);
+
+#[derive(Debug, Default)]
+struct Slot {
+    owner: Mutex<Option<Owner>>,
+    notices: Mutex<Notices>,
+}
 
 #[derive(Debug)]
 struct Owner {
@@ -29,7 +37,11 @@ pub struct OwnerStream {
 
 impl OwnerSlot {
     fn lock(&self) -> MutexGuard<'_, Option<Owner>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.owner.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn notices(&self) -> MutexGuard<'_, Notices> {
+        self.0.notices.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// A target opened the volume with this epoch; initiators reach it at `portal`.

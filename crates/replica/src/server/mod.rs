@@ -25,3 +25,4 @@ mod session;
 mod snapshot_reader;
 mod snapshots;
 mod status;
+mod succession;

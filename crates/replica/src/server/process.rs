@@ -17,6 +17,7 @@ use ballast_api::replica::integrity_server::IntegrityServer;
 use ballast_api::replica::points_server::PointsServer;
 use ballast_api::replica::rebuild_server::RebuildServer;
 use ballast_api::replica::replica_server::ReplicaServer;
+use ballast_api::replica::succession_server::SuccessionServer;
 use ballast_api::snapshot::snapshot_reader_server::SnapshotReaderServer;
 use ballast_pool::{Pool, PoolError};
 use ballast_rpc::tls::{Role, only};
@@ -33,6 +34,7 @@ use super::detour::DetourService;
 use super::integrity::IntegrityService;
 use super::rebuild::RebuildService;
 use super::snapshot_reader::{MAX_REQUEST, SnapshotReaderService};
+use super::succession::{self, SuccessionService};
 use crate::group::members::Members;
 use crate::transport::directory::Directory;
 
@@ -107,9 +109,12 @@ pub fn router(
         RebuildServer::new(RebuildService(members.clone())).max_decoding_message_size(ballast_rpc::MAX_MESSAGE);
     let snapshots =
         SnapshotReaderServer::new(SnapshotReaderService(members.clone())).max_decoding_message_size(MAX_REQUEST);
+    let succession =
+        SuccessionServer::new(SuccessionService(members.clone())).max_decoding_message_size(succession::MAX_REQUEST);
     let control = || ControlService::new(name.clone(), members.clone());
     ballast_rpc::server()
-        // Each method of these two narrows this further.
+        // Each method of these three narrows this further.
+        .add_service(InterceptedService::new(succession, only(&[Role::Target])))
         .add_service(InterceptedService::new(data, only(&[Role::Pool, Role::Target])))
         .add_service(InterceptedService::new(snapshots, only(&[Role::Target])))
         .add_service(InterceptedService::new(rebuild, only(&[Role::Pool])))

@@ -88,6 +88,11 @@ impl VolumeView {
         self.newest().volume.owner
     }
 
+    /// What the targets have stored for their successors.
+    pub(crate) fn target_state(&self) -> bytes::Bytes {
+        self.versions().back().map(|newest| newest.volume.target_state.clone()).unwrap_or_default()
+    }
+
     /// The volume's snapshots, oldest first.
     pub fn snapshots(&self) -> Vec<SnapshotNote> {
         self.stored_snapshots().into_iter().map(|(note, _)| note).collect()

@@ -1,4 +1,4 @@
-//! The I/O layer around the iSCSI state machines: listeners, targets, sessions and shutdown.
+//! The I/O layer around the iSCSI and NVMe state machines: listeners, targets, sessions and shutdown.
 //!
 //! ```text
 //! run future: accept --spawn--> connection task: login -> claim session -> full feature loop -> drain
@@ -12,31 +12,37 @@ mod budget;
 mod config;
 mod connection;
 mod engine;
+mod nvme;
+mod portals;
 mod reason;
 mod registry;
 pub mod secrets;
 mod throttle;
 mod writer;
 
+use std::collections::BTreeSet;
 use std::future::Future;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use ballast_api::IoLimits;
+use ballast_api::{Frontend, IoLimits};
 use ballast_client::BlockDevice;
 use ballast_rpc::accept::{Acceptor, Limits};
-use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 pub use access::TargetAccess;
 pub use config::ServerConfig;
+pub(crate) use nvme::Subsystem;
 pub use registry::SessionInfo;
 
 use crate::iscsi::login::ChapAccount;
 use crate::latency::{Kind, Snapshot, Stage};
+use crate::nvme::connect::DISCOVERY_NQN;
+use nvme::Fabric;
+use portals::Portal;
 use registry::Shared;
 
 /// A failure to start the server or to add a target.
@@ -67,7 +73,8 @@ pub enum ServerError {
 /// A running server; clones share it.
 pub struct TargetServer<D> {
     shared: Arc<Shared<D>>,
-    local_addrs: Arc<[SocketAddr]>,
+    fabric: Arc<Fabric<D>>,
+    nvme_addrs: Arc<[SocketAddr]>,
     stop: Arc<watch::Sender<bool>>,
     stopped: watch::Receiver<bool>,
 }
@@ -76,7 +83,8 @@ impl<D> Clone for TargetServer<D> {
     fn clone(&self) -> Self {
         Self {
             shared: self.shared.clone(),
-            local_addrs: self.local_addrs.clone(),
+            fabric: self.fabric.clone(),
+            nvme_addrs: self.nvme_addrs.clone(),
             stop: self.stop.clone(),
             stopped: self.stopped.clone(),
         }
@@ -88,27 +96,38 @@ impl<D: BlockDevice> TargetServer<D> {
     /// Dropping it earlier closes all connections. The server runs and shuts down even if the
     /// future is never polled.
     pub async fn bind(
+        config: ServerConfig,
+    ) -> Result<(Self, impl Future<Output = Result<(), ServerError>> + Send), ServerError> {
+        Self::bind_with_nvme(config, Vec::new()).await
+    }
+
+    /// Like [`Self::bind`], and also listens for NVMe/TCP. The limits apply to both protocols together.
+    pub async fn bind_with_nvme(
         mut config: ServerConfig,
+        nvme_portals: Vec<SocketAddr>,
     ) -> Result<(Self, impl Future<Output = Result<(), ServerError>> + Send), ServerError> {
         if config.portals.is_empty() {
             return Err(ServerError::NoPortals);
         }
         let mut listeners = Vec::new();
-        let mut local_addrs = Vec::new();
-        for addr in config.portals.iter().copied() {
-            let failed = |source| ServerError::Bind { addr, source };
-            let listener = TcpListener::bind(addr).await.map_err(failed)?;
-            local_addrs.push(listener.local_addr().map_err(failed)?);
-            listeners.push(listener);
+        for (frontend, addresses) in [(Frontend::Iscsi, config.portals), (Frontend::Nvme, nvme_portals)] {
+            for addr in addresses {
+                listeners
+                    .push(Portal::bind(frontend, addr).await.map_err(|source| ServerError::Bind { addr, source })?);
+            }
         }
+        let bound =
+            |frontend| listeners.iter().filter(move |portal| portal.frontend == frontend).map(|portal| portal.address);
         let (stop, stopping) = watch::channel(false);
         let (has_stopped, stopped) = watch::channel(false);
-        config.portals.clone_from(&local_addrs);
+        config.portals = bound(Frontend::Iscsi).collect();
         let shared = Arc::new(Shared::new(config));
-        let server = Self { shared: shared.clone(), local_addrs: local_addrs.into(), stop: Arc::new(stop), stopped };
+        let fabric = Arc::new(Fabric::new(shared.clone()));
+        let nvme_addrs = bound(Frontend::Nvme).collect();
+        let server = Self { shared: shared.clone(), fabric: fabric.clone(), nvme_addrs, stop: Arc::new(stop), stopped };
         let mut task = JoinSet::new(); // aborts on drop
         task.spawn(async move {
-            serve(shared, listeners, stopping).await;
+            serve(shared, fabric, listeners, stopping).await;
             let _ = has_stopped.send(true);
         });
         let run = async move {
@@ -120,19 +139,47 @@ impl<D: BlockDevice> TargetServer<D> {
         Ok((server, run))
     }
 
-    /// The bound addresses, with port 0 replaced by the assigned port.
+    /// The bound iSCSI addresses, with port 0 replaced by the assigned port.
     pub fn local_addrs(&self) -> Vec<SocketAddr> {
-        self.local_addrs.to_vec()
+        self.shared.config.portals.clone()
     }
 
-    /// Serves a device as LUN 0 of a target.
+    /// The bound NVMe/TCP addresses.
+    pub fn nvme_addrs(&self) -> Vec<SocketAddr> {
+        self.nvme_addrs.to_vec()
+    }
+
+    /// Serves a device as LUN 0 of an iSCSI target or, if the name is an NQN, as namespace 1 of an NVMe subsystem.
     pub fn add_target(&self, iqn: String, device: Arc<D>, access: TargetAccess) -> Result<(), ServerError> {
         let is_allowed = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit() || b".-:".contains(&b);
-        let scheme = ["iqn.", "eui.", "naa."].iter().any(|s| iqn.starts_with(s));
+        let scheme = ["iqn.", "eui.", "naa.", "nqn."].iter().any(|s| iqn.starts_with(s)) && iqn != DISCOVERY_NQN;
         if !scheme || iqn.len() > 223 || !iqn.bytes().all(is_allowed) {
             return Err(ServerError::BadName(iqn)); // RFC 7143 section 4.2.7
         }
-        self.shared.add(iqn, device, access)
+        self.shared.add(iqn, device, access)?;
+        self.fabric.notify();
+        Ok(())
+    }
+
+    /// Tells NVMe hosts of a new capacity or write protection now, and not with their next Keep Alive.
+    pub(crate) fn announce_changes(&self) {
+        self.fabric.notify();
+    }
+
+    /// Accepts NVMe controllers for a volume that another process serves. They are inaccessible until the target is added.
+    pub(crate) fn stand_by(&self, nqn: &str, subsystem: Subsystem) {
+        self.fabric.set_standby(nqn, Some(subsystem));
+    }
+
+    /// The NVMe hosts that would use this process as soon as it serves the volume.
+    pub(crate) fn ready_hosts(&self, nqn: &str) -> BTreeSet<String> {
+        self.fabric.controllers.ready_hosts(nqn)
+    }
+
+    /// Leaves each NVMe host one controller, and refuses new ones for every volume. Returns the hosts.
+    pub(crate) fn release_spare_paths(&self, nqn: &str) -> BTreeSet<String> {
+        self.fabric.refuse_new_controllers();
+        self.fabric.controllers.close_spares(nqn)
     }
 
     /// Sets the CHAP account for discovery sessions. `None` allows unauthenticated discovery.
@@ -178,6 +225,7 @@ impl<D: BlockDevice> TargetServer<D> {
 
     /// Stops serving a target and ends its sessions; commands in flight still finish on the device.
     pub fn remove_target(&self, iqn: &str) {
+        self.fabric.set_standby(iqn, None);
         self.shared.remove(iqn);
     }
 
@@ -222,7 +270,12 @@ impl<D: BlockDevice> TargetServer<D> {
     }
 }
 
-async fn serve<D: BlockDevice>(shared: Arc<Shared<D>>, listeners: Vec<TcpListener>, mut stop: watch::Receiver<bool>) {
+async fn serve<D: BlockDevice>(
+    shared: Arc<Shared<D>>,
+    fabric: Arc<Fabric<D>>,
+    listeners: Vec<Portal>,
+    mut stop: watch::Receiver<bool>,
+) {
     let mut limits = Limits::data("iSCSI", shared.config.max_connections, shared.config.login_timeout);
     limits.backoff = shared.config.accept_backoff;
     let mut acceptor = Acceptor::new(listeners, limits);
@@ -230,8 +283,12 @@ async fn serve<D: BlockDevice>(shared: Arc<Shared<D>>, listeners: Vec<TcpListene
     let connection_stop = stop.clone();
     loop {
         tokio::select! {
-            ((stream, peer), slot) = acceptor.accept() => {
-                connections.spawn(connection::serve(shared.clone(), stream, peer, slot, connection_stop.clone()));
+            ((frontend, stream, peer), slot) = acceptor.accept() => {
+                let stop = connection_stop.clone();
+                match frontend {
+                    Frontend::Nvme => connections.spawn(nvme::serve(fabric.clone(), stream, peer, slot, stop)),
+                    _ => connections.spawn(connection::serve(shared.clone(), stream, peer, slot, stop)),
+                };
             }
             Some(ended) = connections.join_next(), if !connections.is_empty() => {
                 if let Err(error) = ended {

@@ -2,11 +2,13 @@
 
 use std::io;
 
+use ballast_client::DeviceError;
 use ballast_rpc::accept::Expired;
 
 use crate::iscsi::framing::FrameError;
 use crate::iscsi::login::LoginStatus;
 use crate::iscsi::session::SessionError;
+use crate::nvme::pdu::FatalError;
 
 /// Why a connection ended; used for the log.
 #[derive(Debug, thiserror::Error)]
@@ -19,6 +21,8 @@ pub(super) enum EndReason {
     ClosedByTarget(&'static str),
     #[error("the initiator did not respond to a ping")]
     PingTimeout,
+    #[error("the host sent no Keep Alive")]
+    KeepAliveTimeout,
     #[error("login: {0}")]
     Login(LoginStatus),
     #[error("not an iSCSI login")]
@@ -29,6 +33,10 @@ pub(super) enum EndReason {
     Frame(#[from] FrameError),
     #[error(transparent)]
     Session(#[from] SessionError),
+    #[error(transparent)]
+    Nvme(FatalError),
+    #[error(transparent)]
+    Device(#[from] DeviceError),
     #[error(transparent)]
     Io(#[from] io::Error),
 }

@@ -10,6 +10,7 @@ use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU16, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockWriteGuard};
 
+use ballast_api::Frontend;
 use ballast_client::{Attachments, BlockDevice};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Duration, sleep, timeout};
@@ -48,11 +49,11 @@ pub(super) enum Control {
 /// The identity of a session, for status reports.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SessionInfo {
-    /// InitiatorName.
+    /// InitiatorName, or the host NQN.
     pub initiator: String,
-    /// Initiator session id.
+    /// Initiator session id; zero for NVMe.
     pub isid: [u8; 6],
-    /// Target session handle.
+    /// Target session handle, or the NVMe controller id.
     pub tsih: u16,
     /// The initiator's address.
     pub connected_from: SocketAddr,
@@ -81,6 +82,8 @@ pub(super) struct Target<D> {
     pub(super) unit: Arc<LogicalUnit<D>>,
     pub(super) latency: Latency,
     pub(super) throttle: Arc<Throttle>,
+    /// An NVMe command has waited for the device in vain, and none has reached it since.
+    pub(super) is_unavailable: AtomicBool,
     access: RwLock<TargetAccess>,
     sessions: Mutex<Sessions>,
 }
@@ -121,6 +124,14 @@ impl<D> Target<D> {
 
     pub(super) fn set_closed(&self, closed: bool) {
         self.lock().closed = closed;
+    }
+
+    pub(super) fn is_closed(&self) -> bool {
+        self.lock().closed
+    }
+
+    pub(super) fn access(&self) -> TargetAccess {
+        self.access.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     fn authorize(&self, initiator: &str) -> Result<Access, LoginStatus> {
@@ -256,8 +267,26 @@ impl<D> Shared<D> {
         self.redirects.write().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The target, or the login status for its absence.
+    /// The names of the targets of one protocol.
+    pub(super) fn names(&self, frontend: Frontend) -> Vec<String> {
+        let targets = self.targets.read().unwrap_or_else(PoisonError::into_inner);
+        targets.keys().filter(|name| Frontend::of_name(name) == frontend).cloned().collect()
+    }
+
+    /// Whether this process serves the target, or might later.
+    pub(super) fn may_serve(&self, name: &str) -> bool {
+        !self.started.load(Ordering::Acquire) || self.find(name).is_some() || self.redirects().contains_key(name)
+    }
+
+    pub(super) fn discovery(&self) -> Option<Arc<ChapAccount>> {
+        self.discovery.read().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    /// The iSCSI target, or the login status for its absence.
     fn locate(&self, iqn: &str, initiator: &str) -> Result<Arc<Target<D>>, LoginStatus> {
+        if Frontend::of_name(iqn) != Frontend::Iscsi {
+            return Err(LoginStatus::NotFound);
+        }
         self.find(iqn).ok_or_else(|| self.absent(iqn, initiator))
     }
 
@@ -326,7 +355,17 @@ impl<D: BlockDevice> Shared<D> {
             return Err(ServerError::Duplicate(iqn));
         }
         let (access, latency, throttle) = (RwLock::new(access), Latency::default(), Throttle::unlimited());
-        targets.insert(iqn, Arc::new(Target { unit, latency, throttle, access, sessions: Mutex::default() }));
+        targets.insert(
+            iqn,
+            Arc::new(Target {
+                unit,
+                latency,
+                throttle,
+                is_unavailable: AtomicBool::new(false),
+                access,
+                sessions: Mutex::default(),
+            }),
+        );
         Ok(())
     }
 
@@ -383,7 +422,55 @@ impl<D: BlockDevice> Shared<D> {
         _ = timeout(self.config.login_timeout / 3, ready).await;
     }
 
-    /// Registers a session, after closing any older session of the same initiator port. The flag
+    /// Locks a target's sessions for a login. A revocation either sees the new session or refuses it here.
+    fn admit<'a>(
+        &self,
+        target: &'a Target<D>,
+        initiator: &str,
+        chap_user: Option<&str>,
+    ) -> Result<MutexGuard<'a, Sessions>, LoginStatus> {
+        let sessions = target.lock();
+        if sessions.removed {
+            return Err(self.absent(&target.unit.target, initiator));
+        }
+        if sessions.closed {
+            return Err(LoginStatus::ServiceUnavailable);
+        }
+        target.check_attached(chap_user)?;
+        Ok(sessions)
+    }
+
+    fn enlist(
+        &self,
+        target: &Arc<Target<D>>,
+        mut sessions: MutexGuard<'_, Sessions>,
+        info: SessionInfo,
+        chap_user: Option<&str>,
+    ) -> Result<(Registration<D>, mpsc::UnboundedReceiver<Control>), LoginStatus> {
+        if sessions.list.len() >= self.config.max_sessions {
+            return Err(LoginStatus::OutOfResources);
+        }
+        let id = self.next_id.fetch_add(1, Ordering::Relaxed);
+        let (control, messages) = mpsc::unbounded_channel();
+        let (ended_tx, ended) = watch::channel(());
+        let port = Arc::new(InitiatorPort::new(&info.initiator, info.isid));
+        let chap_user = chap_user.map(str::to_owned);
+        sessions.list.push(SessionHandle { id, port: port.clone(), info, chap_user, control, ended });
+        Ok((Registration { target: target.clone(), port, id, _ended: ended_tx }, messages))
+    }
+
+    /// Registers a session that replaces no other.
+    pub(super) fn register(
+        &self,
+        target: &Arc<Target<D>>,
+        info: SessionInfo,
+        chap_user: Option<&str>,
+    ) -> Result<(Registration<D>, mpsc::UnboundedReceiver<Control>), LoginStatus> {
+        let sessions = self.admit(target, &info.initiator, chap_user)?;
+        self.enlist(target, sessions, info, chap_user)
+    }
+
+    /// Registers an iSCSI session, after closing any older session of the same initiator port. The flag
     /// reports whether a session was replaced.
     pub(super) async fn claim(
         &self,
@@ -398,22 +485,11 @@ impl<D: BlockDevice> Shared<D> {
         let mut replaced = false;
         loop {
             let mut old = {
-                let mut sessions = target.lock();
-                if sessions.removed {
-                    return Err(self.absent(iqn, &login.initiator));
-                }
-                if sessions.closed {
-                    return Err(LoginStatus::ServiceUnavailable);
-                }
-                // Checked again under the lock: a revocation either sees this session or refuses it.
-                target.check_attached(chap_user)?;
+                let sessions = self.admit(&target, &login.initiator, chap_user)?;
                 let same = |h: &&SessionHandle| {
                     h.info.isid == login.isid && target.is_of_initiator(h, &login.initiator, chap_user)
                 };
                 match sessions.list.iter().find(same) {
-                    None if sessions.list.len() >= self.config.max_sessions => {
-                        return Err(LoginStatus::OutOfResources);
-                    }
                     None => {
                         if sessions
                             .list
@@ -425,9 +501,6 @@ impl<D: BlockDevice> Shared<D> {
                                 "two hosts have this InitiatorName; SCSI reservations cannot tell them apart"
                             );
                         }
-                        let id = self.next_id.fetch_add(1, Ordering::Relaxed);
-                        let (control, messages) = mpsc::unbounded_channel();
-                        let (ended_tx, ended) = watch::channel(());
                         let info = SessionInfo {
                             initiator: login.initiator.clone(),
                             isid: login.isid,
@@ -435,11 +508,8 @@ impl<D: BlockDevice> Shared<D> {
                             connected_from: peer,
                             digests: login.params.digests,
                         };
-                        let port = Arc::new(InitiatorPort::new(&login.initiator, login.isid));
-                        let chap_user = chap_user.map(str::to_owned);
-                        sessions.list.push(SessionHandle { id, port: port.clone(), info, chap_user, control, ended });
-                        drop(sessions);
-                        return Ok((Registration { target, port, id, _ended: ended_tx }, messages, replaced));
+                        let (registration, messages) = self.enlist(&target, sessions, info, chap_user)?;
+                        return Ok((registration, messages, replaced));
                     }
                     Some(handle) => {
                         let _ = handle.control.send(Control::Close("replaced by a new login"));
@@ -462,7 +532,7 @@ impl<D: BlockDevice> Shared<D> {
 impl<D: BlockDevice> Directory for Shared<D> {
     fn access(&self, initiator: &str, target: Option<&str>) -> Result<Access, LoginStatus> {
         match target {
-            None => Ok(access::for_account(self.discovery.read().unwrap_or_else(PoisonError::into_inner).as_ref())),
+            None => Ok(access::for_account(self.discovery().as_ref())),
             Some(iqn) => {
                 let target = self.locate(iqn, initiator)?;
                 let configured = target.authorize(initiator)?;
@@ -506,7 +576,7 @@ impl<D: BlockDevice> TargetList for Portal<'_, D> {
     fn send_targets(&self, name: Option<&str>) -> Vec<(String, String)> {
         let addresses = self.addresses();
         let targets = self.shared.targets.read().unwrap_or_else(PoisonError::into_inner);
-        let named = |iqn: &str| name.is_none_or(|name| name == iqn);
+        let named = |iqn: &str| Frontend::of_name(iqn) == Frontend::Iscsi && name.is_none_or(|name| name == iqn);
         let open = targets.iter().filter(|(iqn, target)| named(iqn) && target.authorize(self.initiator).is_ok());
         let redirects = self.shared.redirects();
         let others = redirects.iter().filter(|(iqn, _)| named(iqn) && !targets.contains_key(*iqn));

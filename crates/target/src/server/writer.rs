@@ -10,13 +10,35 @@ use tokio::io::AsyncWrite;
 use crate::iscsi::digest::Digests;
 use crate::iscsi::framing::WirePdu;
 use crate::iscsi::pdu::OutPdu;
+use crate::nvme::pdu::Output;
 
 /// The most slices in one vectored write. 32 responses with header and data need 64.
 const MAX_SLICES: usize = 128;
 
+/// Encoded bytes: a header, shared data and a trailer.
+pub(super) trait Frame {
+    fn pieces(&self) -> [&[u8]; 3];
+
+    fn size(&self) -> usize {
+        self.pieces().iter().map(|piece| piece.len()).sum()
+    }
+}
+
+impl Frame for WirePdu {
+    fn pieces(&self) -> [&[u8]; 3] {
+        Self::pieces(self)
+    }
+}
+
+impl Frame for Output {
+    fn pieces(&self) -> [&[u8]; 3] {
+        Self::pieces(self)
+    }
+}
+
 /// PDUs that have not been fully written to the socket.
-pub(super) struct Writer {
-    queue: VecDeque<WirePdu>,
+pub(super) struct Writer<F = WirePdu> {
+    queue: VecDeque<F>,
     /// Bytes of the first PDU that are already sent.
     sent: usize,
     bytes: usize,
@@ -26,18 +48,23 @@ pub(super) struct Writer {
 }
 
 impl Writer {
-    pub(super) fn new() -> Self {
-        Self { queue: VecDeque::new(), sent: 0, bytes: 0, written: 0, digests: Digests::default() }
-    }
-
     pub(super) fn set_digests(&mut self, digests: Digests) {
         self.digests = digests;
     }
 
     pub(super) fn push(&mut self, pdu: OutPdu) {
-        let pdu = WirePdu::new(pdu, self.digests);
-        self.bytes += pdu.len();
-        self.queue.push_back(pdu);
+        self.push_frame(WirePdu::new(pdu, self.digests));
+    }
+}
+
+impl<F: Frame> Writer<F> {
+    pub(super) fn new() -> Self {
+        Self { queue: VecDeque::new(), sent: 0, bytes: 0, written: 0, digests: Digests::default() }
+    }
+
+    pub(super) fn push_frame(&mut self, frame: F) {
+        self.bytes += frame.size();
+        self.queue.push_back(frame);
     }
 
     /// Bytes queued and not yet written.
@@ -97,7 +124,7 @@ impl Writer {
         self.bytes -= n;
         self.written += n as u64;
         self.sent += n;
-        while let Some(first) = self.queue.front().map(WirePdu::len)
+        while let Some(first) = self.queue.front().map(F::size)
             && self.sent >= first
         {
             self.sent -= first;

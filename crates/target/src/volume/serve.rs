@@ -1,4 +1,4 @@
-//! A target process: the iSCSI server, and the control service that configures its volumes.
+//! A target process: the iSCSI and NVMe/TCP server, and the control service that configures its volumes.
 //!
 //! The control socket serves `grpc.health.v1.Health`:
 //! * `""` is SERVING while the process runs.
@@ -10,6 +10,7 @@
 
 mod attach;
 mod control;
+mod handover;
 mod observe;
 mod owner;
 mod standby;
@@ -78,6 +79,11 @@ pub struct Features {
     pub require_attachment: bool,
     /// Called before any volume is served, and periodically afterwards.
     pub limits: Option<LimitSource>,
+    /// The NVMe/TCP addresses to listen on, for the volumes whose name is an NQN.
+    pub nvme_portals: Vec<SocketAddr>,
+    /// Overlap with the previous and the next process: wait at startup for a volume's owner to
+    /// leave, and at shutdown for a successor.
+    pub handover: bool,
 }
 
 /// The configuration of a target process.
@@ -166,10 +172,10 @@ pub fn serve_target_with(
 }
 
 async fn run(options: TargetOptions, features: Features) -> Result<(), ServeTargetError> {
-    let Features { require_attachment, limits } = features;
+    let Features { require_attachment, limits, nvme_portals, handover } = features;
     let TargetOptions { portals, advertise, chap, control, volumes, metrics, mut shutdown, .. } = options;
     let TargetOptions { io_wait, initiators, standby, changes, .. } = options;
-    let settings = Settings { io_wait, initiators, standby, require_attachment };
+    let settings = Settings { io_wait, initiators, standby, require_attachment, handover };
     let accounts = chap.as_deref().map(read_accounts).transpose()?;
     let config = ServerConfig {
         // Shorter than the time that the supervisor allows a process to stop.
@@ -179,9 +185,9 @@ async fn run(options: TargetOptions, features: Features) -> Result<(), ServeTarg
         discovery_chap: accounts.as_ref().and_then(|accounts| accounts.discovery.clone()),
         ..ServerConfig::new(portals)
     };
-    let (server, running) = TargetServer::bind(config).await?;
+    let (server, running) = TargetServer::bind_with_nvme(config, nvme_portals).await?;
     let portals = server.local_addrs();
-    tracing::info!(?portals, %control, "target is serving");
+    tracing::info!(?portals, nvme_portals = ?server.nvme_addrs(), %control, "target is serving");
     let served = Volumes::new(server.clone(), accounts, settings);
     if let Some(source) = &limits {
         load_limits(source.clone(), &served).await;
@@ -226,6 +232,7 @@ async fn run(options: TargetOptions, features: Features) -> Result<(), ServeTarg
         }
     }
     health.set_service_status(READY, ServingStatus::NotServing).await;
+    served.hand_over().await;
     server.shutdown().await;
     served.close();
     _ = stop.send(true);

@@ -104,6 +104,11 @@ impl ChapAccount {
         self
     }
 
+    /// The first initiator's secret, and the target's.
+    pub(crate) fn secrets(&self) -> Option<(&[u8], Option<&[u8]>)> {
+        Some((&self.initiators.first()?.secret, self.target.as_ref().map(|target| &target.secret[..])))
+    }
+
     /// One-way CHAP for any of these users.
     pub(crate) fn any_of(initiators: Vec<Credentials>) -> Self {
         Self { initiators, target: None }

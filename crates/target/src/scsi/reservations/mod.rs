@@ -77,7 +77,7 @@ impl Reservations {
     }
 
     /// Loads the state that the previous target stored.
-    async fn load<D: BlockDevice>(&self, device: &D) -> Result<(), DeviceError> {
+    pub(crate) async fn load<D: BlockDevice>(&self, device: &D) -> Result<(), DeviceError> {
         let load = async {
             let stored = device.load_state().await?;
             let state = decode(&stored)?;

@@ -78,7 +78,7 @@ impl Gate {
 
     /// [`Session::next_work`] within the limits. Wakes `cx` when a delayed command may start.
     pub(super) fn next_work(&mut self, cx: &mut Context<'_>, session: &mut Session, queued: usize) -> Option<Work> {
-        if self.waiting.is_none() && !self.throttle.is_limited.load(Ordering::Relaxed) {
+        if self.is_open() {
             return session.next_work(queued);
         }
         let mut is_delayed = false;
@@ -99,7 +99,15 @@ impl Gate {
         self.waiting = None;
     }
 
-    fn poll_admit(&mut self, cx: &mut Context<'_>, bytes: u64) -> Poll<()> {
+    fn is_open(&self) -> bool {
+        self.waiting.is_none() && !self.throttle.is_limited.load(Ordering::Relaxed)
+    }
+
+    /// Ready when a command that moves `bytes` may start, and has been charged.
+    pub(super) fn poll_admit(&mut self, cx: &mut Context<'_>, bytes: u64) -> Poll<()> {
+        if self.is_open() {
+            return Poll::Ready(());
+        }
         let waiting = self.waiting.get_or_insert_with(|| self.throttle.clone().wait_for_turn().boxed());
         let _turn = ready!(waiting.poll_unpin(cx));
         self.waiting = None;

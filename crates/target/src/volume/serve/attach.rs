@@ -25,7 +25,11 @@ impl AttachmentService {
         match &entry.device {
             Some(device) if device.is_ready() => Ok((entry.iqn.clone(), device.clone())),
             Some(_) => Err(Status::unavailable("the target has not reached the volume's leader yet")),
-            None => Err(Status::unavailable("this target is a standby")),
+            None => {
+                // A replacement stops waiting, because the control plane no longer reaches its predecessor.
+                entry.demand.call.notify_one();
+                Err(Status::unavailable("this target is a standby"))
+            }
         }
     }
 }

@@ -5,8 +5,9 @@ use std::time::Duration;
 
 use ballast_api::replica::detour_client::DetourClient;
 use ballast_api::replica::replica_client::ReplicaClient;
-use ballast_api::replica::{OwnerReply, OwnerRequest};
-use ballast_api::{Epoch, VolumeId};
+use ballast_api::replica::succession_client::SuccessionClient;
+use ballast_api::replica::{LeaveRequest, OwnerReply, OwnerRequest, WatchReply, WatchRequest};
+use ballast_api::{BlockCount, Epoch, VolumeId};
 use ballast_rpc::Endpoint;
 use tonic::Code;
 use tonic::transport::Channel;
@@ -31,10 +32,18 @@ impl From<OwnerReply> for Owner {
     }
 }
 
+/// What the leader knows of a target that could take the volume over.
+pub(super) enum Successor {
+    Present,
+    Unknown,
+    /// The leader's pool is too old to pass notices between targets.
+    Unsupported,
+}
+
 /// Looks up a volume's owner, and caches the connection to the leader between lookups.
 pub(super) struct OwnerLookup {
     volume: VolumeId,
-    leader: Option<ReplicaClient<Channel>>,
+    leader: Option<Channel>,
     reached: bool,
 }
 
@@ -60,7 +69,7 @@ impl OwnerLookup {
         for endpoint in replicas {
             let client = tokio::time::timeout(TIMEOUT, endpoint.connect()).await;
             let Ok(Ok(channel)) = client else { continue };
-            if let Some(owner) = self.query(ReplicaClient::new(channel.clone())).await {
+            if let Some(owner) = self.query(channel.clone()).await {
                 return Some(owner);
             }
             followers.push(DetourClient::new(channel));
@@ -77,8 +86,41 @@ impl OwnerLookup {
         None
     }
 
+    /// Offers this target as a successor, to the leader of the last lookup.
+    pub(super) async fn watch(&self) -> Option<WatchReply> {
+        self.report(false).await
+    }
+
+    /// The volume's size according to the leader of the last lookup.
+    pub(super) async fn blocks(&self) -> Option<BlockCount> {
+        self.report(true).await.map(|report| BlockCount(report.blocks))
+    }
+
+    async fn report(&self, is_owner: bool) -> Option<WatchReply> {
+        let mut client = SuccessionClient::new(self.leader.clone()?);
+        let mut request = WatchRequest::default();
+        request.volume = self.volume.to_bytes();
+        request.is_owner = is_owner;
+        Some(tokio::time::timeout(TIMEOUT, client.watch(request)).await.ok()?.ok()?.into_inner())
+    }
+
+    /// Tells the leader of the last lookup that the owner of `epoch` is leaving.
+    pub(super) async fn leave(&self, epoch: Epoch, hosts: Vec<String>) -> Successor {
+        let Some(mut client) = self.leader.clone().map(SuccessionClient::new) else { return Successor::Unknown };
+        let mut request = LeaveRequest::default();
+        request.volume = self.volume.to_bytes();
+        request.epoch = epoch.0;
+        request.hosts = hosts;
+        match tokio::time::timeout(TIMEOUT, client.leave(request)).await {
+            Ok(Ok(reply)) if reply.get_ref().has_successor => Successor::Present,
+            Ok(Err(status)) if status.code() == Code::Unimplemented => Successor::Unsupported,
+            _ => Successor::Unknown,
+        }
+    }
+
     /// Queries one replica. Only the leader reports the owner.
-    async fn query(&mut self, mut client: ReplicaClient<Channel>) -> Option<Owner> {
+    async fn query(&mut self, channel: Channel) -> Option<Owner> {
+        let mut client = ReplicaClient::new(channel.clone());
         let request = OwnerRequest { volume: self.volume.to_bytes() };
         let reply = tokio::time::timeout(TIMEOUT, client.owner(request)).await.ok()?;
         let reply = match reply {
@@ -94,7 +136,7 @@ impl OwnerLookup {
         if reply.failure.is_some() {
             return None;
         }
-        self.leader = Some(client);
+        self.leader = Some(channel);
         Some(reply.into())
     }
 }

@@ -7,17 +7,21 @@
 //! The leader reports the current [`Owner`], but only the volume's log grants ownership. A wrong
 //! decision here therefore costs initiators a reconnect, and never loses data. If two targets take
 //! over concurrently, one yields and returns to standby. Failover contacts only the pools, so it
-//! works while the Kubernetes API is down.
+//! works while the Kubernetes API is down. A standby also takes over from an owner that is [leaving](handover).
 
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use ballast_api::replica::WatchReply;
 use ballast_api::{Epoch, VolumeId};
 use ballast_client::{RaftVolume, VolumeState};
 use ballast_rpc::Endpoint;
+use tokio::sync::Notify;
 use tokio::time::Instant;
 
+use super::handover::{self, Schedule};
 use super::owner::{Owner, OwnerLookup};
 
 /// How often a standby queries the leader.
@@ -36,6 +40,9 @@ const OWNERSHIP_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// still reach them.
 const ISOLATION_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// How long a replacement waits for a live owner to leave. One that has lost its kubelet never does.
+const REPLACEMENT_TIMEOUT: Duration = Duration::from_secs(15);
+
 /// The operations on the process's volume table that a change of role needs.
 pub(super) trait Failover {
     /// The endpoints of the volume's replicas; `None` if the volume has been removed.
@@ -43,6 +50,15 @@ pub(super) trait Failover {
 
     /// Redirects logins to `portal`. With `None`, logins fail with a retryable status.
     fn redirect(&self, id: VolumeId, portal: Option<SocketAddr>);
+
+    /// Accepts NVMe controllers on the terms that the leader reports. Returns the hosts that have a working one.
+    fn prepare(&self, id: VolumeId, report: &WatchReply) -> BTreeSet<String>;
+
+    /// Tells the hosts that a device has grown.
+    fn announce_growth(&self);
+
+    /// Whether the process is shutting down, and must take nothing over.
+    fn is_leaving(&self) -> bool;
 
     /// Takes the volume over and serves it. `known_epoch` is the newest epoch that the leader reported.
     fn promote(&self, id: VolumeId, known_epoch: Epoch) -> Option<Arc<RaftVolume>>;
@@ -77,8 +93,7 @@ impl Vacancy {
 pub(super) async fn run(volumes: Arc<impl Failover>, id: VolumeId) {
     let mut lookup = OwnerLookup::new(id);
     loop {
-        let vacancy = wait_for_vacancy(&mut lookup, || volumes.endpoints(id), |portal| volumes.redirect(id, portal));
-        let Some(epoch) = vacancy.await else { return };
+        let Some(epoch) = wait_for_turn(&*volumes, id, &mut lookup).await else { return };
         let Some(device) = volumes.promote(id, epoch) else { return };
         tokio::select! {
             () = device.fenced() => {}
@@ -88,29 +103,95 @@ pub(super) async fn run(volumes: Arc<impl Failover>, id: VolumeId) {
     }
 }
 
+/// Signs that the control plane is routed to this process.
+#[derive(Default)]
+pub(super) struct Demand {
+    /// It has made a call that only the owner can serve.
+    pub(super) call: Notify,
+    /// It has asked for the status.
+    pub(super) poll: Notify,
+}
+
+/// Replaces a volume's only target. Once superseded, it takes a vacant volume back only on demand, because
+/// it may be a leftover on a node that Kubernetes has given up.
+pub(super) async fn replace(volumes: Arc<impl Failover>, id: VolumeId, demand: Arc<Demand>) {
+    let mut lookup = OwnerLookup::new(id);
+    let mut schedule = Schedule::new(Instant::now());
+    let wait = async {
+        while let Some(replicas) = volumes.endpoints(id)
+            && lookup.find(&replicas).await.is_some_and(|owner| owner.present)
+            && !is_offered(&*volumes, id, &lookup, &mut schedule).await
+        {
+            tokio::time::sleep(handover::POLL_INTERVAL).await;
+        }
+    };
+    tokio::select! {
+        _ = tokio::time::timeout(REPLACEMENT_TIMEOUT, wait) => {}
+        () = demand.call.notified() => {}
+    }
+    drop(lookup);
+    while let Some(device) = volumes.promote(id, Epoch(0)) {
+        device.fenced().await;
+        loop {
+            demand.poll.notified().await;
+            if stays_vacant(&*volumes, id).await {
+                break;
+            }
+        }
+        volumes.demote(id);
+    }
+}
+
+/// Whether the volume has no owner for the whole grace period.
+async fn stays_vacant(volumes: &impl Failover, id: VolumeId) -> bool {
+    let (mut lookup, mut vacancy) = (OwnerLookup::new(id), Vacancy::default());
+    while let Some(replicas) = volumes.endpoints(id)
+        && let Some(owner) = lookup.find(&replicas).await.filter(|owner| !owner.present)
+    {
+        if vacancy.observe(Instant::now(), Some(&owner)) {
+            return true;
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+    false
+}
+
 /// Waits until no target serves the volume, and returns the newest epoch.
 #[cfg(feature = "sim")]
 pub async fn stand_by(id: VolumeId, replicas: Vec<Endpoint>) -> Option<Epoch> {
-    wait_for_vacancy(&mut OwnerLookup::new(id), || Some(replicas.clone()), |_| {}).await
+    let (mut lookup, mut vacancy) = (OwnerLookup::new(id), Vacancy::default());
+    let mut timer = tokio::time::interval(POLL_INTERVAL);
+    loop {
+        timer.tick().await;
+        let owner = lookup.find(&replicas).await;
+        if vacancy.observe(Instant::now(), owner.as_ref()) {
+            return owner.map(|owner| owner.epoch);
+        }
+    }
 }
 
 /// Redirects initiators to the owner until a takeover is due, then returns the newest epoch.
 /// Returns `None` if the volume has been removed.
-async fn wait_for_vacancy(
-    lookup: &mut OwnerLookup,
-    replicas: impl Fn() -> Option<Vec<Endpoint>>,
-    redirect: impl Fn(Option<SocketAddr>),
-) -> Option<Epoch> {
-    let mut vacancy = Vacancy::default();
+async fn wait_for_turn(volumes: &impl Failover, id: VolumeId, lookup: &mut OwnerLookup) -> Option<Epoch> {
+    let (mut vacancy, mut schedule) = (Vacancy::default(), Schedule::new(Instant::now()));
     let mut timer = tokio::time::interval(POLL_INTERVAL);
     loop {
         timer.tick().await;
-        let owner = lookup.find(&replicas()?).await;
-        if vacancy.observe(Instant::now(), owner.as_ref()) {
+        let owner = lookup.find(&volumes.endpoints(id)?).await;
+        if vacancy.observe(Instant::now(), owner.as_ref()) || is_offered(volumes, id, lookup, &mut schedule).await {
             return owner.map(|owner| owner.epoch);
         }
-        redirect(owner.filter(|owner| owner.present).and_then(|owner| owner.portal));
+        volumes.redirect(id, owner.filter(|owner| owner.present).and_then(|owner| owner.portal));
     }
+}
+
+/// Prepares for a takeover. Returns whether the owner is leaving, and its hosts are ready to follow.
+async fn is_offered(volumes: &impl Failover, id: VolumeId, lookup: &OwnerLookup, schedule: &mut Schedule) -> bool {
+    if volumes.is_leaving() {
+        return false;
+    }
+    let Some(report) = lookup.watch().await else { return false };
+    schedule.is_due(Instant::now(), report.is_leaving.then_some(&report.hosts[..]), &volumes.prepare(id, &report))
 }
 
 /// Returns when the volume has a newer owner or has been removed, or when this target is isolated.
@@ -130,6 +211,11 @@ async fn wait_for_ownership_loss(volumes: &impl Failover, id: VolumeId, device: 
             Some(owner) if stats.state == VolumeState::Online && !owner.present => device.look_again(),
             None if last_contact.elapsed() > ISOLATION_TIMEOUT => return,
             _ => {}
+        }
+        // Linux uses no NVMe path whose size differs from the latest report, which may be the standby's.
+        if let Some(blocks) = lookup.blocks().await.filter(|blocks| *blocks > device.blocks()) {
+            device.grow(blocks);
+            volumes.announce_growth();
         }
     }
 }

@@ -1,22 +1,27 @@
 //! The volume table of a target process, with each volume's access rules, limits and role.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use ballast_api::control::{Peer, TargetVolume};
-use ballast_api::{BlockCount, Epoch, IoLimits, PoolId, TargetId, VolumeId};
-use ballast_client::{RaftVolume, VolumeOptions, VolumeState};
+use ballast_api::replica::WatchReply;
+use ballast_api::{BlockCount, Epoch, Frontend, IoLimits, PoolId, TargetId, VolumeId};
+use ballast_client::{Attachments, LOGICAL_BLOCK, RaftVolume, VolumeOptions, VolumeState};
 use ballast_rpc::{Endpoint, EndpointError};
+use futures_util::future::join_all;
 use tokio::task::JoinSet;
 use tonic::Status;
 use tonic_health::ServingStatus;
 
-use super::standby::{self, Failover};
+use super::handover;
+use super::owner::OwnerLookup;
+use super::standby::{self, Demand, Failover};
+use crate::scsi::UnitState;
 use crate::server::secrets::Accounts;
-use crate::server::{TargetAccess, TargetServer};
+use crate::server::{Subsystem, TargetAccess, TargetServer};
 
 /// Settings for all volumes of the process; see [`super::TargetOptions`] and [`super::Features`].
 pub(super) struct Settings {
@@ -24,10 +29,12 @@ pub(super) struct Settings {
     pub(super) initiators: Vec<String>,
     pub(super) standby: Option<SocketAddr>,
     pub(super) require_attachment: bool,
+    pub(super) handover: bool,
 }
 
 /// A volume in the table.
 pub(super) struct Entry {
+    /// The IQN or NQN.
     pub(super) iqn: String,
     pub(super) name: String,
     pub(super) replicas: Vec<Peer>,
@@ -38,7 +45,8 @@ pub(super) struct Entry {
     closed: bool,
     /// `None` while another target serves the volume.
     pub(super) device: Option<Arc<RaftVolume>>,
-    /// In standby mode, the failover task. Dropping the entry aborts it.
+    pub(super) demand: Arc<Demand>,
+    /// The task of a standby or a replacement. Dropping the entry aborts it.
     failover: JoinSet<()>,
 }
 
@@ -54,6 +62,7 @@ pub(super) struct Volumes {
     limits: Mutex<HashMap<VolumeId, IoLimits>>,
     /// Whether a volume list has been received, from hints or from SetVolumes.
     configured: AtomicBool,
+    is_leaving: AtomicBool,
 }
 
 pub(super) fn invalid(error: impl ToString) -> Status {
@@ -78,6 +87,7 @@ impl Volumes {
             accounts: Mutex::new(accounts),
             limits: Mutex::default(),
             configured: AtomicBool::default(),
+            is_leaving: AtomicBool::default(),
         })
     }
 
@@ -148,16 +158,31 @@ impl Volumes {
             let ids: Vec<_> = table.keys().filter(|id| !desired.contains_key(id)).copied().collect();
             ids.into_iter().filter_map(|id| table.remove(&id)).collect()
         };
-        for entry in removed {
-            tracing::info!(volume = %entry.name, "volume is no longer served");
-            self.server.remove_target(&entry.iqn);
-            self.server.forget_elsewhere(&entry.iqn);
-        }
-        for (id, volume) in desired {
-            self.add(id, volume)?;
-        }
+        removed.iter().for_each(|entry| self.withdraw(entry));
+        // One volume's refusal must not hold up the others.
+        let results: Vec<_> = desired.into_iter().map(|(id, volume)| self.add(id, volume)).collect();
+        self.server.announce_changes();
+        results.into_iter().collect::<Result<(), _>>()?;
         self.configured.store(true, Ordering::Release);
         self.server.settle();
+        Ok(())
+    }
+
+    fn withdraw(&self, entry: &Entry) {
+        tracing::info!(volume = %entry.name, name = entry.iqn, "volume is no longer served");
+        self.server.remove_target(&entry.iqn);
+        self.server.forget_elsewhere(&entry.iqn);
+    }
+
+    /// Withdraws a volume for a change of protocol, unless it is in use.
+    fn withdraw_unused(&self, entry: &Entry) -> Result<(), Status> {
+        self.server.set_closed(&entry.iqn, true);
+        if !self.server.sessions(&entry.iqn).is_empty() {
+            self.server.set_closed(&entry.iqn, entry.closed);
+            let text = format!("volume {} is in use; disconnect its hosts before changing its protocol", entry.name);
+            return Err(Status::failed_precondition(text));
+        }
+        self.withdraw(entry);
         Ok(())
     }
 
@@ -183,6 +208,11 @@ impl Volumes {
             .collect();
         let blocks = BlockCount(volume.blocks);
         let mut table = self.table();
+        let frontend = Frontend::of_name(&volume.iqn);
+        if let Some(entry) = table.get(&id).filter(|entry| Frontend::of_name(&entry.iqn) != frontend) {
+            self.withdraw_unused(entry)?;
+            table.remove(&id);
+        }
         if let Some(entry) = table.get_mut(&id) {
             if entry.iqn != volume.iqn {
                 let text = format!("volume {} is served with another name; remove it first", entry.name);
@@ -202,11 +232,20 @@ impl Volumes {
             return Ok(());
         }
         let TargetVolume { iqn, name, read_only, closed, .. } = volume;
-        let (device, failover) = (None, JoinSet::new());
-        let mut entry = Entry { iqn, name, replicas: peers, blocks, read_only, closed, device, failover };
+        if frontend == Frontend::Nvme && self.server.nvme_addrs().is_empty() {
+            tracing::warn!(
+                volume = name,
+                "no host can reach this NVMe volume, because the target has no --nvme-portal"
+            );
+        }
+        let (device, demand, failover) = (None, Arc::default(), JoinSet::new());
+        let mut entry = Entry { iqn, name, replicas: peers, blocks, read_only, closed, device, demand, failover };
         if self.settings.standby.is_some() {
             self.server.send_elsewhere(&entry.iqn, None, self.access());
             entry.failover.spawn(standby::run(self.clone(), id));
+        } else if self.settings.handover {
+            self.server.send_elsewhere(&entry.iqn, None, self.access());
+            entry.failover.spawn(standby::replace(self.clone(), id, entry.demand.clone()));
         } else {
             self.open(id, Epoch(0), &mut entry)?;
         }
@@ -239,6 +278,28 @@ impl Volumes {
         Ok(device)
     }
 
+    /// Serves on at shutdown, until a successor has taken each volume that is in use, or none will.
+    pub(super) async fn hand_over(&self) {
+        self.is_leaving.store(true, Ordering::Release);
+        if self.settings.standby.is_some() || self.settings.handover {
+            let served: Vec<_> = self
+                .table()
+                .iter()
+                .filter_map(|(id, entry)| Some((*id, entry.iqn.clone(), entry.device.clone()?)))
+                .collect();
+            join_all(served.into_iter().map(|(id, iqn, device)| self.hand_over_volume(id, iqn, device))).await;
+        }
+    }
+
+    async fn hand_over_volume(&self, id: VolumeId, iqn: String, device: Arc<RaftVolume>) {
+        let replicas = self.endpoints(id).unwrap_or_default();
+        let release_hosts = || (!self.server.sessions(&iqn).is_empty()).then(|| self.server.release_spare_paths(&iqn));
+        if handover::leave(&device, OwnerLookup::new(id), &replicas, self.settings.handover, release_hosts).await {
+            tracing::info!(name = iqn, "volume handed over");
+            self.demote(id);
+        }
+    }
+
     /// Drops all volumes at shutdown.
     pub(super) fn close(&self) {
         self.table().clear();
@@ -261,8 +322,37 @@ impl Failover for Volumes {
         }
     }
 
+    fn prepare(&self, id: VolumeId, report: &WatchReply) -> BTreeSet<String> {
+        let mut table = self.table();
+        let Some(entry) = table.get_mut(&id).filter(|entry| Frontend::of_name(&entry.iqn) == Frontend::Nvme) else {
+            return BTreeSet::new();
+        };
+        // A host shrinks its disk to the size that any path reports.
+        entry.blocks = entry.blocks.max(BlockCount(report.blocks));
+        let stored = Attachments::from_state(report.state.clone());
+        let subsystem = Subsystem {
+            uuid: *id.as_bytes(),
+            state: UnitState { blocks: entry.blocks.bytes() / LOGICAL_BLOCK, read_only: entry.read_only },
+            access: self.access(),
+            attachments: stored.or_else(|| self.settings.require_attachment.then(Arc::default)),
+        };
+        self.server.stand_by(&entry.iqn, subsystem);
+        self.server.ready_hosts(&entry.iqn)
+    }
+
+    fn announce_growth(&self) {
+        self.server.announce_changes();
+    }
+
+    fn is_leaving(&self) -> bool {
+        self.is_leaving.load(Ordering::Acquire)
+    }
+
     fn promote(&self, id: VolumeId, known_epoch: Epoch) -> Option<Arc<RaftVolume>> {
         let mut table = self.table();
+        if self.is_leaving() {
+            return None;
+        }
         let entry = table.get_mut(&id)?;
         let opened = self.open(id, known_epoch, entry);
         opened.inspect_err(|status| tracing::error!(volume = entry.name, error = status.message(), "not served")).ok()

@@ -1,0 +1,216 @@
+//! The controllers of a process, and which of a host's controllers may write.
+//!
+//! A host that gives up on a path retries its writes on another at once, and the first attempts may still arrive
+//! later. So only one controller of each host, its *primary*, writes to a subsystem. ANA reports the others as
+//! non-optimized, which a host uses only after it has lost the primary. The first write through one of them
+//! therefore closes the host's other controllers, and waits for their device calls.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
+
+use tokio::sync::{Notify, OnceCell, SetOnce, watch};
+
+use super::subsystem::Grant;
+use crate::nvme::admin::Phase;
+use crate::nvme::connect::Names;
+use crate::nvme::identify::AnaState;
+use crate::nvme::limits::MAX_CONTROLLER_ID;
+use crate::server::registry::{Registration, Target};
+
+/// The state that a controller's queues share. Each holds it until its last device call has returned.
+pub(super) struct Controller<D> {
+    pub(super) id: u16,
+    pub(super) names: Names,
+    pub(super) grant: Grant,
+    /// Wakes the admin queue when the ANA state changes.
+    pub(super) changed: Notify,
+    /// Empty while the target is a standby.
+    registration: SetOnce<Registration<D>>,
+    phase: watch::Sender<Phase>,
+    reason: OnceLock<&'static str>,
+    /// A bit for each I/O queue that has ever connected.
+    queues: AtomicU32,
+    is_listening: AtomicBool,
+    is_primary: AtomicBool,
+    /// Set once this is the primary, and its predecessors have ended.
+    may_write: OnceCell<()>,
+}
+
+impl<D> Controller<D> {
+    pub(super) fn target(&self) -> Option<&Target<D>> {
+        self.registration.get().map(|registration| &*registration.target)
+    }
+
+    pub(super) async fn activated(&self) {
+        self.registration.wait().await;
+    }
+
+    pub(super) fn ana(&self) -> AnaState {
+        match self.target() {
+            None => AnaState::Inaccessible,
+            Some(_) if self.is_primary() => AnaState::Optimized,
+            Some(_) => AnaState::NonOptimized,
+        }
+    }
+
+    fn is_primary(&self) -> bool {
+        self.is_primary.load(Ordering::SeqCst)
+    }
+
+    pub(super) fn may_write(&self) -> bool {
+        self.may_write.initialized()
+    }
+
+    pub(super) fn is_enabled(&self) -> bool {
+        *self.phase.borrow() == Phase::Enabled
+    }
+
+    fn has_queues(&self) -> bool {
+        self.queues.load(Ordering::SeqCst) != 0
+    }
+
+    /// Fails if the queue has connected before. Its old connection could still carry writes.
+    pub(super) fn add_queue(&self, id: u16) -> bool {
+        self.queues.fetch_or(1 << id, Ordering::SeqCst) & (1 << id) == 0
+    }
+
+    pub(super) fn set_listening(&self, is_listening: bool) {
+        self.is_listening.store(is_listening, Ordering::SeqCst);
+    }
+
+    pub(super) fn advance(&self, to: Phase) {
+        self.phase.send_if_modified(|phase| std::mem::replace(phase, to.max(*phase)) < to);
+    }
+
+    pub(super) async fn reaches(&self, wanted: Phase) {
+        _ = self.phase.subscribe().wait_for(|phase| *phase >= wanted).await;
+    }
+
+    /// Closes all of the controller's connections. The reason is logged.
+    pub(super) fn close(&self, reason: &'static str) {
+        _ = self.reason.set(reason);
+        self.advance(Phase::Closed);
+    }
+
+    pub(super) fn reason(&self) -> &'static str {
+        self.reason.get().unwrap_or(&"the controller has ended")
+    }
+}
+
+type Table<D> = BTreeMap<u16, Weak<Controller<D>>>;
+
+pub(in crate::server) struct Controllers<D>(Mutex<Table<D>>);
+
+/// The other controllers that connect the same host to the same serving subsystem, closed ones included.
+fn siblings<D>(table: &Table<D>, own: &Controller<D>) -> Vec<Arc<Controller<D>>> {
+    let all = table.values().filter_map(Weak::upgrade);
+    all.filter(|other| other.id != own.id && other.names == own.names && other.target().is_some()).collect()
+}
+
+impl<D> Controllers<D> {
+    pub(super) fn new() -> Self {
+        Self(Mutex::default())
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Table<D>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// A host refuses a second controller with the same id, so a standby's ids are even and the others odd.
+    /// They start at `random`, which keeps them apart across changes of role too.
+    pub(super) fn create(
+        &self,
+        names: Names,
+        grant: Grant,
+        is_standby: bool,
+        random: u32,
+    ) -> Option<Arc<Controller<D>>> {
+        let mut table = self.lock();
+        table.retain(|_, controller| controller.strong_count() > 0);
+        let start = (random % u32::from(MAX_CONTROLLER_ID)) as u16 + 1;
+        let mut ids = (start..=MAX_CONTROLLER_ID).chain(1..start);
+        let id = ids.find(|id| id.is_multiple_of(2) == is_standby && !table.contains_key(id))?;
+        let controller = Arc::new(Controller {
+            id,
+            names,
+            grant,
+            changed: Notify::new(),
+            registration: SetOnce::new(),
+            phase: watch::Sender::new(Phase::New),
+            reason: OnceLock::new(),
+            queues: AtomicU32::new(0),
+            is_listening: AtomicBool::new(false),
+            is_primary: AtomicBool::new(false),
+            may_write: OnceCell::new(),
+        });
+        table.insert(id, Arc::downgrade(&controller));
+        Some(controller)
+    }
+
+    pub(super) fn find(&self, id: u16) -> Option<Arc<Controller<D>>> {
+        self.lock().get(&id)?.upgrade()
+    }
+
+    /// Gives a controller access to its target. It becomes the primary if it is the host's only one.
+    pub(super) fn activate(&self, controller: &Controller<D>, registration: Registration<D>) {
+        let table = self.lock();
+        if siblings(&table, controller).is_empty() {
+            controller.is_primary.store(true, Ordering::SeqCst);
+            _ = controller.may_write.set(());
+        }
+        assert!(controller.registration.set(registration).is_ok(), "a controller is activated once");
+    }
+
+    /// Makes a controller the primary. Returns when it may write, which is never if it has been closed.
+    pub(super) async fn promote(&self, controller: &Controller<D>) {
+        let promote = async || {
+            let Some(closed) = self.close_siblings(controller) else { return std::future::pending().await };
+            for mut phase in closed {
+                // The sender is dropped with its controller.
+                while phase.changed().await.is_ok() {}
+            }
+        };
+        controller.may_write.get_or_init(promote).await;
+    }
+
+    fn close_siblings(&self, controller: &Controller<D>) -> Option<Vec<watch::Receiver<Phase>>> {
+        let table = self.lock();
+        if !controller.is_enabled() {
+            return None;
+        }
+        let mut others = siblings(&table, controller);
+        // One that is still connecting has carried no write.
+        others.retain(|other| other.has_queues() || other.is_primary());
+        others.iter().for_each(|other| other.close("its host writes through another controller"));
+        controller.is_primary.store(true, Ordering::SeqCst);
+        controller.changed.notify_one();
+        Some(others.iter().map(|other| other.phase.subscribe()).collect())
+    }
+
+    pub(super) fn enabled(&self, nqn: &str) -> Vec<Arc<Controller<D>>> {
+        let table = self.lock();
+        let all = table.values().filter_map(Weak::upgrade);
+        all.filter(|controller| controller.names.subsystem == nqn && controller.is_enabled()).collect()
+    }
+
+    /// The hosts that would send I/O here as soon as the ANA state allows it.
+    pub(in crate::server) fn ready_hosts(&self, nqn: &str) -> BTreeSet<String> {
+        let mut ready = self.enabled(nqn);
+        ready.retain(|controller| controller.has_queues() && controller.is_listening.load(Ordering::SeqCst));
+        ready.iter().map(|controller| controller.names.host.clone()).collect()
+    }
+
+    /// Leaves each host one controller, so that its others reconnect elsewhere. Returns the hosts.
+    pub(in crate::server) fn close_spares(&self, nqn: &str) -> BTreeSet<String> {
+        let mut controllers = self.enabled(nqn);
+        controllers.sort_by_key(|controller| (!controller.is_primary(), !controller.has_queues()));
+        let mut hosts = BTreeSet::new();
+        for controller in controllers {
+            if !hosts.insert(controller.names.host.clone()) {
+                controller.close("the volume is being handed over");
+            }
+        }
+        hosts
+    }
+}

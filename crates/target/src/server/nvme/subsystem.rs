@@ -1,0 +1,67 @@
+//! A volume's identity and access rules, in the terms of NVMe.
+
+use std::sync::Arc;
+
+use ballast_api::nvme::{HOST_PREFIX, Key};
+use ballast_client::{Attachments, BlockDevice};
+
+use crate::iscsi::login::ChapAccount;
+use crate::nvme::auth::Keys;
+use crate::scsi::UnitState;
+use crate::server::access::TargetAccess;
+use crate::server::registry::Target;
+
+/// All that is needed to accept a controller. A standby has it without a device.
+#[derive(Clone, PartialEq, Eq)]
+pub(crate) struct Subsystem {
+    pub(crate) uuid: [u8; 16],
+    pub(crate) state: UnitState,
+    pub(crate) access: TargetAccess,
+    /// As [`BlockDevice::attachments`].
+    pub(crate) attachments: Option<Arc<Attachments>>,
+}
+
+/// The terms on which a host may connect.
+#[derive(Clone, Default, PartialEq, Eq)]
+pub(super) struct Grant {
+    /// The attachment that the host belongs to.
+    pub(super) user: Option<String>,
+    /// `None` requires no authentication.
+    pub(super) keys: Option<Keys>,
+}
+
+impl Grant {
+    /// `None` if a secret is a malformed key, which must not turn authentication off.
+    pub(super) fn for_account(account: Option<&ChapAccount>) -> Option<Self> {
+        let Some(account) = account else { return Some(Self::default()) };
+        let key = |secret| Key::of_secret(secret).inspect_err(|error| tracing::warn!(%error, "refusing an NVMe host"));
+        let (host, controller) = account.secrets()?;
+        let keys = Keys { host: key(host).ok()?, controller: controller.map(key).transpose().ok()? };
+        Some(Self { user: None, keys: Some(keys) })
+    }
+}
+
+impl Subsystem {
+    /// `None` until the device has loaded its attachments.
+    pub(super) fn of(target: &Target<impl BlockDevice>) -> Option<Self> {
+        let unit = &target.unit;
+        unit.device.is_ready().then(|| Self {
+            uuid: unit.geometry.naa,
+            state: unit.state(),
+            access: target.access(),
+            attachments: unit.device.attachments(),
+        })
+    }
+
+    /// `None` if the host may not connect.
+    pub(super) fn grant(&self, host: &str) -> Option<Grant> {
+        if !self.access.admits(host) {
+            return None;
+        }
+        let Some(attachments) = &self.attachments else { return Grant::for_account(self.access.chap.as_deref()) };
+        let claimed = host.strip_prefix(HOST_PREFIX)?;
+        let (user, secret) = attachments.credentials().find(|(user, _)| user == claimed)?;
+        let keys = Keys { host: Key::of_secret(secret.as_bytes()).ok()?, controller: None };
+        Some(Grant { user: Some(user), keys: Some(keys) })
+    }
+}

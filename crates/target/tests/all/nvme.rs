@@ -1,0 +1,210 @@
+//! NVMe/TCP over loopback: access control, fencing, path failover and limits.
+
+mod host;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use ballast_api::IoLimits;
+use ballast_api::nvme::HOST_PREFIX;
+use ballast_target::attachments::Attachments;
+use ballast_target::iscsi::login::{ChapAccount, Credentials};
+use ballast_target::{BlockDevice as _, DeviceError, ServerConfig, TargetAccess, TargetServer};
+use futures_util::future::try_join_all;
+use tokio::io::AsyncReadExt as _;
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+
+use self::host::{Failure, Host};
+use crate::common::{GatedDevice, IQN, Initiator};
+
+const NQN: &str = "nqn.2026-01.test:one";
+const DISCOVERY: &str = "nqn.2014-08.org.nvmexpress.discovery";
+const BUSY: Failure = Failure::Status(0x181);
+const INVALID_PARAMETERS: Failure = Failure::Status(0x182);
+const INVALID_HOST: Failure = Failure::Status(0x184);
+const AUTHENTICATION_REQUIRED: Failure = Failure::Status(0x4191);
+/// How long a test waits for something that must not happen.
+const QUIET: Duration = Duration::from_millis(100);
+
+async fn serve(change: impl FnOnce(&mut ServerConfig)) -> (TargetServer<GatedDevice>, Host<'static>, Arc<GatedDevice>) {
+    let portals = vec!["127.0.0.1:0".parse().unwrap()];
+    let mut config = ServerConfig::new(portals.clone());
+    change(&mut config);
+    let (server, run) = TargetServer::bind_with_nvme(config, portals).await.unwrap();
+    tokio::spawn(run);
+    let device = Arc::new(GatedDevice::new());
+    server.add_target(NQN.into(), device.clone(), TargetAccess::default()).unwrap();
+    let host = Host { address: server.nvme_addrs()[0], name: "nqn.host", subsystem: NQN, secret: None };
+    (server, host, device)
+}
+
+/// Attaches the device to `user` alone. Returns the host's NQN and secret.
+fn attach(device: &GatedDevice, user: &str) -> (String, String) {
+    let list = Attachments::default().replaced_by(&[user.to_owned()]).unwrap();
+    let secret = list.credentials().next().unwrap().1;
+    *device.attachments.lock().unwrap() = Some(Arc::new(list));
+    (format!("{HOST_PREFIX}{user}"), secret)
+}
+
+async fn discovered(host: Host<'_>) -> u8 {
+    Host { subsystem: DISCOVERY, secret: None, ..host }.admin().await.unwrap().1.log(0x70).await[8]
+}
+
+#[tokio::test]
+async fn a_host_without_the_key_gets_nothing_on_any_queue() {
+    let (_server, stranger, device) = serve(|_| {}).await;
+    let (name, secret) = attach(&device, "csi-a");
+    let host = Host { name: &name, secret: Some(&secret), ..stranger };
+    let (wrong, without) = (Host { secret: Some("wrong"), ..host }, Host { secret: None, ..host });
+    let mut controller = host.connect().await.unwrap();
+    assert_eq!((discovered(host).await, discovered(stranger).await), (1, 0));
+    assert_eq!(stranger.connect().await.err(), Some(INVALID_HOST));
+    assert_eq!(wrong.connect().await.err(), Some(Failure::Rejected));
+    assert_eq!(without.connect().await.err(), Some(AUTHENTICATION_REQUIRED));
+    assert_eq!(wrong.queue(controller.id, 2).await.err(), Some(Failure::Rejected));
+    assert_eq!(without.queue(controller.id, 2).await.unwrap().1.read().await, Err(AUTHENTICATION_REQUIRED));
+    assert_eq!(host.queue(controller.id, 2).await.unwrap().1.read().await, Ok(0), "failed attempts take no queue");
+    assert_eq!(controller.io.read().await, Ok(0));
+}
+
+#[tokio::test]
+async fn a_malformed_key_or_an_unreadable_state_admits_nobody() {
+    let (server, host, device) = serve(|_| {}).await;
+    device.save_state(b"\xa7ATTACH9"[..].into()).await.unwrap();
+    assert_eq!(host.connect().await.err(), Some(Failure::Closed));
+    let account = ChapAccount::new(Credentials::new("user", "DHHC-1:00:mistyped:").unwrap(), None).unwrap();
+    server.set_access(NQN, TargetAccess { initiators: Vec::new(), chap: Some(Arc::new(account)) });
+    assert_eq!(host.connect().await.err(), Some(INVALID_HOST));
+}
+
+#[tokio::test]
+async fn revocation_closes_a_controller_and_waits_for_its_writes() {
+    let (server, host, device) = serve(|_| {}).await;
+    let (name, secret) = attach(&device, "csi-a");
+    let host = Host { name: &name, secret: Some(&secret), ..host };
+    let mut controller = host.connect().await.unwrap();
+    device.hold();
+    controller.io.start_write(1).await;
+    device.wait_for_writes(1).await;
+    attach(&device, "csi-b");
+    assert!(timeout(QUIET, server.close_revoked(NQN)).await.is_err());
+    assert_eq!(controller.io.receive().await, Err(Failure::Closed));
+    device.release();
+    server.close_revoked(NQN).await;
+    assert!(server.sessions(NQN).is_empty());
+    assert_eq!(host.connect().await.err(), Some(INVALID_HOST));
+}
+
+#[tokio::test]
+async fn only_a_host_that_sends_keep_alives_is_alive() {
+    let (server, host, device) = serve(|config| config.nop_interval = Duration::from_secs(3)).await;
+    let (name, secret) = attach(&device, "csi-a");
+    let mut controller = Host { name: &name, secret: Some(&secret), ..host }.connect().await.unwrap();
+    assert_eq!(server.is_alive(NQN, "csi-a").await, Some(false));
+    let (alive, _) = tokio::join!(biased; server.is_alive(NQN, "csi-a"), controller.admin.call(0x18, &[], &[]));
+    assert_eq!(alive, Some(true));
+    tokio::time::pause();
+    assert_eq!(controller.io.receive().await, Err(Failure::Closed), "the Keep Alive Timeout ends all queues");
+}
+
+#[tokio::test]
+async fn a_write_on_an_abandoned_path_cannot_overwrite_a_newer_one() {
+    let (_server, host, device) = serve(|_| {}).await;
+    let (mut old, mut new) = (host.connect().await.unwrap(), host.connect().await.unwrap());
+    let mut other = Host { name: "nqn.other", ..host }.connect().await.unwrap();
+    assert_eq!((old.admin.log(0x0c).await[32], new.admin.log(0x0c).await[32]), (1, 2));
+    device.hold();
+    old.io.start_write(1).await;
+    device.wait_for_writes(1).await;
+    new.io.start_write(2).await;
+    assert_eq!(old.admin.receive().await, Err(Failure::Closed));
+    assert!(timeout(QUIET, device.wait_for_writes(2)).await.is_err(), "the old path's write is still in flight");
+    device.release();
+    new.io.receive().await.unwrap();
+    old.io.start_write(1).await;
+    assert_eq!(old.io.receive().await, Err(Failure::Closed));
+    assert_eq!((other.io.read().await, new.admin.log(0x0c).await[32]), (Ok(2), 1));
+    assert!(host.queue(new.id, 1).await.is_err(), "nor can a queue be replaced within its controller");
+}
+
+#[tokio::test]
+async fn device_errors_become_statuses_and_a_fenced_target_disconnects() {
+    let (_server, host, device) = serve(|_| {}).await;
+    let mut controller = host.connect().await.unwrap();
+    assert_eq!(controller.io.call(5, &[(1, 1)], &[1; 512]).await, Err(Failure::Status(0x4285)));
+    for (error, expected) in [
+        (DeviceError::NoSpace, Failure::Status(0x4081)),
+        (DeviceError::Corrupt { lba512: 0 }, Failure::Status(0x4281)),
+        (DeviceError::Fenced, Failure::Closed),
+    ] {
+        device.fail(error);
+        assert_eq!(controller.io.read().await, Err(expected));
+    }
+    assert_eq!(controller.admin.receive().await, Err(Failure::Closed));
+}
+
+#[tokio::test]
+async fn an_unavailable_volume_fails_commands_until_it_recovers() {
+    let (_server, host, device) = serve(|_| {}).await;
+    // Linux retries on a new controller.
+    for _ in 0..2 {
+        let mut controller = host.connect().await.unwrap();
+        device.fail(DeviceError::Unavailable("no leader".into()));
+        controller.io.start_write(1).await;
+        assert_eq!(controller.io.receive().await, Err(Failure::Status(0x82)));
+    }
+    device.fail(DeviceError::Corrupt { lba512: 0 });
+    assert_eq!(host.connect().await.unwrap().io.read().await, Ok(0), "the test read took the error, and is a response");
+}
+
+#[tokio::test]
+async fn a_volume_is_reachable_over_its_own_protocol_only() {
+    let (server, host, device) = serve(|_| {}).await;
+    server.add_target(IQN.into(), device, TargetAccess::default()).unwrap();
+    let portal = server.local_addrs()[0];
+    assert_eq!(Host { subsystem: IQN, ..host }.connect().await.err(), Some(INVALID_PARAMETERS));
+    assert!(Initiator::login(portal, "iqn.i", 1, Some(NQN), "").await.is_err());
+    let targets = Initiator::login(portal, "iqn.i", 1, None, "").await.unwrap().targets("All").await;
+    assert_eq!((targets.len(), discovered(host).await), (1, 1));
+}
+
+#[tokio::test]
+async fn many_volumes_connect_at_once_and_a_queue_joins_only_its_own() {
+    let (server, host, device) = serve(|_| {}).await;
+    let names: Vec<_> = (0..50).map(|n| format!("{NQN}-{n}")).collect();
+    names.iter().for_each(|name| server.add_target(name.clone(), device.clone(), TargetAccess::default()).unwrap());
+    for mut controller in
+        try_join_all(names.iter().map(|subsystem| Host { subsystem, ..host }.connect())).await.unwrap()
+    {
+        assert_eq!(controller.io.read().await, Ok(0));
+        assert_eq!(host.queue(controller.id, 2).await.err(), Some(INVALID_PARAMETERS));
+    }
+}
+
+#[tokio::test]
+async fn sessions_and_logins_have_the_limits_of_iscsi() {
+    let (server, host, _) = serve(|config| config.max_sessions = 1).await;
+    server.set_closed(NQN, true);
+    assert_eq!(host.connect().await.err(), Some(BUSY));
+    server.set_closed(NQN, false);
+    let _first = host.connect().await.unwrap();
+    assert_eq!(host.connect().await.err(), Some(BUSY));
+    let mut silent = TcpStream::connect(host.address).await.unwrap();
+    tokio::time::pause();
+    assert_eq!(silent.read(&mut [0]).await.unwrap(), 0);
+}
+
+#[tokio::test]
+async fn io_limits_delay_commands_but_not_keep_alives() {
+    let (server, host, device) = serve(|_| {}).await;
+    server.set_limits(NQN, IoLimits::new(Some(1), None));
+    let mut controller = host.connect().await.unwrap();
+    for byte in 0..30 {
+        controller.io.start_write(byte).await;
+    }
+    controller.admin.call(0x18, &[], &[]).await.unwrap();
+    assert!(timeout(QUIET, device.wait_for_writes(30)).await.is_err());
+    server.set_limits(NQN, IoLimits::default());
+    device.wait_for_writes(30).await;
+}
