@@ -438,6 +438,16 @@ tests:
         eval_time: 7m
         exp_samples:
           - {labels: '{volume="a", pvc="data", pvc_namespace="shop", severity="warning"}', value: 1}
+  - name: "BallastNetworkFallback: a rollout does not alert"
+    interval: 1m
+    input_series:
+      - {series: 'ballast_pool_cause{pool="p", node="a", cause="StoragePeerUnreachable"}', values: '1+0x90'}
+      - {series: 'ballast_pool_cause{pool="q", node="b", cause="StorageNetworkPending"}', values: '1+0x90'}
+    promql_expr_test:
+      - expr: sum without (alertname, alertstate) (ALERTS{alertname="BallastNetworkFallback", alertstate="firing"})
+        eval_time: 16m
+        exp_samples:
+          - {labels: '{node="a", severity="warning"}', value: 1}
   - name: "BallastClockWrong: a node with two pools alerts once"
     interval: 1m
     input_series:

@@ -157,6 +157,14 @@ groups:
         annotations:
           summary: The clock of node {{ $labels.node }} differs from those of its peers.
           runbook_url: docs/runbook.md#a-clock-is-wrong
+      - alert: BallastNetworkFallback
+        expr: |
+          max by (node) (ballast_pool_cause{cause=~"NoStorageAddress|StoragePeerUnreachable"}) == 1
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: Node {{ $labels.node }} replicates outside the storage network.
+          runbook_url: docs/runbook.md#the-storage-network-is-not-used
       - alert: BallastLinkSlow
         expr: |
           max by (pool, peer_pool_id) (ballast_link_slow) == 1

@@ -2466,7 +2466,7 @@ spec:
                 nullable: true
                 type: integer
               iqn:
-                description: The volume's iSCSI qualified name. Set by the operator.
+                description: The volume's iSCSI or NVMe qualified name. Set by the operator.
                 nullable: true
                 type: string
               nodeBase:

@@ -27,6 +27,7 @@ spec:
       {{- end }}
       # The plugin runs the host's iscsiadm in the namespaces of the host's iscsid.
       hostPID: true
+      # The kernel's NVMe connections must outlive the pod's network too.
       hostNetwork: true
       dnsPolicy: ClusterFirstWithHostNet
       securityContext:

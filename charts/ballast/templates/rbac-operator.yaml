@@ -41,6 +41,10 @@ rules:
   - apiGroups: [""]
     resources: [services, configmaps]
     verbs: [get, list, watch, create, update, patch, delete]
+  # The routes to the two targets of an NVMe volume.
+  - apiGroups: [discovery.k8s.io]
+    resources: [endpointslices]
+    verbs: [get, list, watch, create, patch, delete]
   # Certificates, and the credentials of backup locations.
   - apiGroups: [""]
     resources: [secrets]

@@ -21,6 +21,10 @@ const MANAGED_BY: (&str, &str) = ("app.kubernetes.io/managed-by", "ballast-opera
 pub(crate) const MANAGED: &str = "app.kubernetes.io/managed-by=ballast-operator";
 /// The label `app` of an NFS server and its objects.
 pub(crate) const NFS_APP: &str = "ballast-nfs";
+/// The label of the target pods whose NVMe port the operator routes.
+pub(crate) const ROUTED: &str = "openebs.io/nvme-routed";
+/// The label that names an EndpointSlice's controller. Kubernetes copies [`MANAGED_BY`] from a Service to its own slices.
+pub(crate) const SLICE_MANAGER: &str = "endpointslice.kubernetes.io/managed-by";
 
 /// Metadata for an object in the operator's namespace, with the standard labels and `extra_labels`.
 pub(crate) fn metadata<const N: usize>(options: &Options, name: &str, extra_labels: [(&str, &str); N]) -> ObjectMeta {

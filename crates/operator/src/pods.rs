@@ -68,6 +68,13 @@ pub(crate) async fn standby_obstacle(deployment: &str, context: &Context) -> Opt
     if wanted > 1 && ready < wanted { obstacle(deployment, context).await } else { None }
 }
 
+/// The obstacle to the pod that is to replace a Deployment's only one.
+pub(crate) async fn replacement_obstacle(deployment: &str, context: &Context) -> Option<Obstacle> {
+    let cached = context.unpacked(&context.deployments, deployment)?;
+    let is_waiting = cached.spec.replicas? == 1 && cached.status.as_ref()?.unavailable_replicas? > 0;
+    if is_waiting { obstacle(deployment, context).await } else { None }
+}
+
 fn refusal(deployment: &Deployment) -> Option<String> {
     let failure = deployment.status.as_ref()?.conditions.iter().flatten().find(|condition| {
         condition.type_.as_deref() == Some("ReplicaFailure")

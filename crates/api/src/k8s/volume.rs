@@ -37,7 +37,7 @@ pub struct CStorVolumeSpec {
     /// The iSCSI portal, `targetIP:targetPort`. Set by the operator.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub target_portal: Option<String>,
-    /// The volume's iSCSI qualified name. Set by the operator.
+    /// The volume's iSCSI or NVMe qualified name. Set by the operator.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub iqn: Option<String>,
     /// Accepted for compatibility; has no effect.

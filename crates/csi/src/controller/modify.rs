@@ -3,7 +3,7 @@
 //! The call ends once the CStorVolume has the new values. The operator then applies them, which
 //! takes as long as a rebuild if there are more replicas.
 
-use ballast_api::k8s::class::csi::Attributes;
+use ballast_api::k8s::class::csi::{Attributes, check_locality};
 use ballast_api::k8s::conditions::DAMAGED;
 use ballast_api::k8s::config::{Config, ConfigError};
 use ballast_api::k8s::records::{AllowedTopologies, Record as _};
@@ -29,6 +29,7 @@ pub(super) async fn modify(cluster: &Cluster, request: &ControllerModifyVolumeRe
             return Err(no_volume(name));
         }
         let config = attributes.settings.clone().over(config_of(volume)?);
+        check_locality(&config, attributes.replicas.unwrap_or(volume.spec.replication_factor.unsigned_abs()))?;
         volume.annotations_mut().insert(labels::CONFIG.to_owned(), config.to_annotation());
         if let Some(replicas) = attributes.replicas.map(u32::cast_signed) {
             if replicas < volume.spec.replication_factor && !has_only_good_replicas(volume) {

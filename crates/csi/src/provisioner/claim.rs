@@ -214,6 +214,13 @@ pub(super) mod tests {
     }
 
     #[test]
+    fn a_class_that_asks_for_nvme_gets_a_warning() {
+        let class = class("[{name: StoragePoolClaim, value: pools}, {name: protocol, value: NVMe}]");
+        let warnings = in_tree::settings(&class, &Default::default()).unwrap().warnings;
+        assert!(warnings.iter().any(|warning| warning.starts_with("in-tree volumes use iSCSI")), "{warnings:?}");
+    }
+
+    #[test]
     fn class_parameters_apply_and_a_claim_cannot_remove_chap() {
         let mut class = class("[{name: storagepoolclaim, value: pools}, {name: CHAPSecret, value: chap}]");
         let parameters = [("replicaCount", "1"), ("fsType", "XFS"), ("openebs.io/fstype", "xfs"), ("lunn", "0")];

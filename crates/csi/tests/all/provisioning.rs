@@ -3,7 +3,7 @@
 use ballast_api::k8s::volume::CStorVolumeStatus;
 use ballast_api::k8s::{CStorVolume, StoragePoolClaim};
 use ballast_csi::provisioner::FINALIZER;
-use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
+use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim};
 use k8s_openapi::api::storage::v1::StorageClass;
 use kube::ResourceExt as _;
 use serde_json::{Value, json};
@@ -101,6 +101,19 @@ async fn claims_of_other_provisioners_are_ignored() {
     sleep(10 * MINUTE).await;
     assert!(crate::cluster::empty(&cluster.sim));
     assert!(cluster.notes("ProvisioningFailed").is_empty());
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_preferred_node_is_the_hostname_label_of_the_selected_node() {
+    let cluster = Cluster::new(1);
+    let node = json!({ "metadata": { "name": "w1.example.com", "labels": { "kubernetes.io/hostname": "w1" } } });
+    cluster.sim.insert::<Node>(&serde_json::from_value(node).unwrap()).unwrap();
+    let _process = start(&cluster.sim, "p");
+    let name = cluster.add_claim("a", |claim| {
+        claim["metadata"]["annotations"]["volume.kubernetes.io/selected-node"] = json!("w1.example.com");
+    });
+    assert!(cluster.until_bound("a").await);
+    assert_eq!(cluster.volume(&name).unwrap().spec.preferred_node.as_deref(), Some("w1"));
 }
 
 #[tokio::test(start_paused = true)]

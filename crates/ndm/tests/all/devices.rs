@@ -267,6 +267,21 @@ fn unsuitable_device_types_are_excluded() {
 }
 
 #[test]
+fn an_nvme_volume_and_the_devices_on_it_are_excluded_without_any_filter() {
+    let mut fake = Fake::new();
+    let model = ("device/model", "Ballast volume                          ");
+    fake.add(Disk { attributes: vec![("device/model", "Samsung SSD")], ..disk("nvme0n1", GIB) });
+    fake.add(Disk { attributes: vec![model], ..disk("nvme1n1", GIB) });
+    fake.add(Disk { attributes: vec![model, ("hidden", "1")], ..disk("nvme1c2n1", GIB) });
+    let mapping = vec![("dm/name", "ballast-pvc-1_nvme1n1"), ("dm/uuid", "CRYPT-LUKS2-1")];
+    fake.add(Disk { attributes: mapping, slaves: vec!["nvme1n1"], ..disk("dm-0", GIB) });
+    let mut config = Config::default();
+    config.vendors.enabled = false;
+    config.paths.enabled = false;
+    assert_eq!(paths(&fake.scan_with(&config).0), ["/dev/nvme0n1"]);
+}
+
+#[test]
 fn unusable_devices_are_listed_but_not_offered() {
     let mut fake = Fake::new();
     fake.add(Disk { attributes: vec![("ro", "1")], ..disk("sdb", GIB) });

@@ -9,6 +9,7 @@ use ballast_api::k8s::attachments::DRIVER;
 use ballast_api::k8s::{BlockDevice, BlockDeviceClaim, CStorPool, CStorVolume, VolumeHistory, labels};
 use k8s_openapi::api::apps::v1::Deployment;
 use k8s_openapi::api::core::v1::{ConfigMap, Node, PersistentVolume, Pod, PodSpec, PodStatus, Service};
+use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use kube::api::ObjectMeta;
 use kube::runtime::reflector::Store;
@@ -17,10 +18,10 @@ use kube::{Api, Client, ResourceExt as _};
 use tokio::task::JoinSet;
 
 use super::agenda::Agenda;
-use crate::api::{Object, namespaced};
+use crate::api::{MANAGER, Object, namespaced};
 use crate::cache::{CachedReplica, Change, Index, Packed, ReplicaSummary, watch};
 use crate::ids::volume_id;
-use crate::objects::MANAGED;
+use crate::objects::{MANAGED, ROUTED, SLICE_MANAGER};
 
 pub(crate) struct Stores {
     pub(crate) pools: Store<CStorPool>,
@@ -39,6 +40,8 @@ pub(crate) struct Stores {
     pub(crate) budgets: Store<PodDisruptionBudget>,
     /// Only optimisations depend on it, so nothing waits for it.
     target_pods: Store<Packed<Pod>>,
+    /// Likewise.
+    pub(crate) endpoint_slices: Store<Packed<EndpointSlice>>,
     indexes: Indexes,
     pub(crate) agenda: Arc<Agenda>,
 }
@@ -134,6 +137,13 @@ impl Stores {
                 changes.on(Changes::owned),
             ),
             budgets: watch(tasks, namespaced(client, namespace), managed, identity, |_| {}),
+            endpoint_slices: watch(
+                tasks,
+                namespaced(client, namespace),
+                Some(&format!("{SLICE_MANAGER}={MANAGER}")),
+                Packed::packer(),
+                changes.on(Changes::owned),
+            ),
             target_pods: watch(
                 tasks,
                 namespaced(client, namespace),
@@ -223,12 +233,16 @@ fn trim_history(mut history: VolumeHistory) -> VolumeHistory {
 }
 
 fn trim_pod(mut pod: Pod) -> Pod {
-    pod.labels_mut().retain(|key, _| key == labels::PERSISTENT_VOLUME);
+    pod.labels_mut().retain(|key, _| key == labels::PERSISTENT_VOLUME || key == ROUTED);
+    let is_routed = pod.labels().contains_key(ROUTED);
     let ObjectMeta { name, namespace, labels, resource_version, deletion_timestamp, .. } = pod.metadata;
     Pod {
         metadata: ObjectMeta { name, namespace, labels, resource_version, deletion_timestamp, ..Default::default() },
         spec: pod.spec.map(|PodSpec { node_name, .. }| PodSpec { node_name, ..Default::default() }),
-        status: pod.status.map(|PodStatus { phase, pod_ip, .. }| PodStatus { phase, pod_ip, ..Default::default() }),
+        status: pod.status.map(|PodStatus { phase, pod_ip, pod_ips, conditions, .. }| {
+            let basic = PodStatus { phase, pod_ip, ..Default::default() };
+            if is_routed { PodStatus { pod_ips, conditions, ..basic } } else { basic }
+        }),
     }
 }
 
@@ -279,6 +293,14 @@ impl Changes {
     fn pod(&self, change: &Change<'_, Packed<Pod>>) {
         self.indexes.pods_by_volume.update(change.old, change.new);
         self.indexes.pods_by_node.update(change.old, change.new);
+        // A handover may be waiting for the new route.
+        if let Some(pod) = change.versions().next().map(|packed| packed.unpack())
+            && !change.is_initial
+            && pod.labels().contains_key(ROUTED)
+            && let Some(volume) = label(&*pod, labels::PERSISTENT_VOLUME)
+        {
+            self.agenda.request(volume);
+        }
         self.owned(change);
     }
 

@@ -7,12 +7,14 @@
 mod adopt;
 mod capacity;
 pub(crate) mod evacuate;
+mod follow;
 pub(crate) mod form;
 pub(crate) mod history;
 mod idle;
 mod locality;
 mod members;
 mod moves;
+mod nvme;
 pub mod objects;
 mod origin;
 mod placement;

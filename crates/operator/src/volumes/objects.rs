@@ -143,7 +143,7 @@ pub(super) fn evict_after(seconds: i64) -> [Toleration; 2] {
     })
 }
 
-fn prefer(weight: i32, hosts: Vec<String>) -> PreferredSchedulingTerm {
+pub(super) fn prefer(weight: i32, hosts: Vec<String>) -> PreferredSchedulingTerm {
     let on_host =
         NodeSelectorRequirement { key: labels::HOSTNAME.to_owned(), operator: String::from("In"), values: Some(hosts) };
     PreferredSchedulingTerm {
@@ -204,12 +204,19 @@ fn target_anti_affinity(volume: &CStorVolume) -> PodAntiAffinity {
     }
 }
 
-/// Updates one pod at a time, so that one of two targets always runs. A single target does not use
-/// `Recreate` either, which would wait forever for a pod on a dead node to terminate. An old target
-/// that is still running is fenced.
+/// Stops one pod, then starts its replacement. `Recreate` would wait forever for a pod on a dead node to terminate.
 pub(super) fn rolling_update_strategy() -> DeploymentStrategy {
-    let number = |number| Some(IntOrString::Int(number));
-    let rolling_update = Some(RollingUpdateDeployment { max_surge: number(0), max_unavailable: number(1) });
+    strategy(0, 1)
+}
+
+/// Stops a pod only once its replacement is ready.
+fn handover_strategy() -> DeploymentStrategy {
+    strategy(1, 0)
+}
+
+fn strategy(surge: i32, unavailable: i32) -> DeploymentStrategy {
+    let [max_surge, max_unavailable] = [surge, unavailable].map(|pods| Some(IntOrString::Int(pods)));
+    let rolling_update = Some(RollingUpdateDeployment { max_surge, max_unavailable });
     DeploymentStrategy { type_: Some(String::from("RollingUpdate")), rolling_update }
 }
 
@@ -273,6 +280,8 @@ pub fn deployment(options: &Options, settings: &VolumeSettings, volume: &CStorVo
     }
     if standby {
         args.extend([String::from("--standby"), String::from("$(POD_IP)")]);
+    } else {
+        args.push(String::from("--handover"));
     }
     let mut mounted = vec![(volumes_file(volume), TARGET_DIR)];
     mounted.extend(settings.chap_secret.as_deref().map(|secret| (chap_credentials(secret), CHAP_DIR)));
@@ -324,7 +333,8 @@ pub fn deployment(options: &Options, settings: &VolumeSettings, volume: &CStorVo
         node_selector: Some(settings.node_selector.clone()).filter(|labels| !labels.is_empty()),
         priority_class_name: placement.target_priority_class.or_else(|| options.priority_class.clone()),
         service_account_name: options.service_account.clone(),
-        termination_grace_period_seconds: Some(15),
+        // Up to 10 s for a handover, and 13 s for logouts and commands in flight.
+        termination_grace_period_seconds: Some(25),
         tolerations: Some(tolerations),
         volumes: Some(mounted.into_iter().map(|(volume, _)| volume).collect()),
         ..PodSpec::default()
@@ -336,7 +346,8 @@ pub fn deployment(options: &Options, settings: &VolumeSettings, volume: &CStorVo
         spec: DeploymentSpec {
             replicas: i32::try_from(settings.target_replicas).ok(),
             selector: LabelSelector { match_labels: Some(selector(volume)), match_expressions: None },
-            strategy: Some(rolling_update_strategy()),
+            // Of two targets, the standby is the successor.
+            strategy: Some(if standby { rolling_update_strategy() } else { handover_strategy() }),
             template: PodTemplateSpec {
                 metadata: Some(ObjectMeta { labels: Some(pod_labels), ..ObjectMeta::default() }),
                 spec: Some(pod),
@@ -386,6 +397,8 @@ mod tests {
         let single = spec(&settings(""));
         assert_eq!((&single["replicas"], &single["strategy"]["type"]), (&json!(1), &json!("RollingUpdate")));
         assert!(!args(&single).contains("--standby") && !args(&single).contains("--chap"));
+        assert_eq!(single["strategy"]["rollingUpdate"], json!({ "maxSurge": 1, "maxUnavailable": 0 }));
+        assert!(args(&single).contains("--handover"));
         let two = spec(&settings("- {name: TargetReplicas, value: 2}\n- {name: ChapSecret, value: accounts}"));
         assert_eq!((&two["replicas"], &two["strategy"]["rollingUpdate"]["maxSurge"]), (&json!(2), &json!(0)));
         assert!(args(&two).contains(r#""--standby","$(POD_IP)""#), "{}", args(&two));

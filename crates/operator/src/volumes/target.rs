@@ -5,7 +5,7 @@ use ballast_api::control::{Peer, TargetStatus, TargetVolume, VolumeTable};
 use ballast_api::k8s::backup::RESTORING;
 use ballast_api::k8s::config::{Config, VolumeSettings};
 use ballast_api::k8s::records::{Placement, REQUIRE_ATTACHMENT, Record as _, SNAPSHOTS_ONLY, is_set};
-use ballast_api::k8s::{CStorVolume, labels};
+use ballast_api::k8s::{CStorVolume, frontend, labels};
 use ballast_api::{Cause, IoLimits};
 use ballast_planner::view::{Target, View};
 use k8s_openapi::api::apps::v1::Deployment;
@@ -14,7 +14,7 @@ use kube::{Api, ResourceExt as _};
 use serde_json::{Value, json};
 
 use super::capacity::blocks;
-use super::{evacuate, idle, objects};
+use super::{evacuate, follow, idle, nvme, objects};
 use crate::api;
 use crate::context::Context;
 use crate::error::Error;
@@ -26,7 +26,7 @@ use crate::pods;
 #[derive(Debug, Default)]
 pub(crate) struct Report {
     pub(crate) state: Target,
-    /// A rejection by the API server, or an obstacle to the standby.
+    /// A rejection by the API server, or an obstacle to the standby or the replacement.
     pub(crate) rejection: Option<String>,
     /// Why its pod does not run.
     pub(crate) obstacle: Option<Cause>,
@@ -99,6 +99,10 @@ pub(crate) async fn ensure(
         Target::Serves if rejection.is_none() => {
             let obstacle = pods::standby_obstacle(&name, context).await;
             rejection = obstacle.map(|obstacle| format!("the standby target is not running: {}", obstacle.message));
+            if let Some(obstacle) = pods::replacement_obstacle(&name, context).await {
+                rejection =
+                    Some(format!("the old target serves on, because the new one is not running: {}", obstacle.message));
+            }
         }
         _ => {}
     }
@@ -158,6 +162,7 @@ async fn ensure_deployment(
         .map(|pool| pool.spec.host_name.clone())
         .collect();
     let mut wanted = objects::deployment(&context.options, settings, volume, &hosts);
+    nvme::extend_deployment(&mut wanted, volume);
     if let Some(current) = &current {
         // Keep the affinities from the Deployment's creation: moving a replica must not restart the
         // target.
@@ -193,6 +198,7 @@ async fn ensure_deployment(
     if let Some(tls) = &context.tls {
         tls.secure_target(&mut wanted, volume)?;
     }
+    follow::steer_target(&mut wanted, current.as_deref(), volume, &hosts, !unresponsive, context);
     let restarts = current.as_deref().is_some_and(|current| api::differs(&wanted, current));
     if !restarts
         && let Some(sessions) = sessions
@@ -200,7 +206,8 @@ async fn ensure_deployment(
     {
         context.restarts.confirm(&volume.name_any(), sessions > 0);
     }
-    if current.is_none() || evacuates || (restarts && try_restart(&volume.name_any(), sessions, context)) {
+    let is_unused = current.as_deref().is_none_or(|current| nvme::changes_protocol(current, volume));
+    if is_unused || evacuates || (restarts && try_restart(&volume.name_any(), sessions, context)) {
         if let Some(tls) = &context.tls {
             tls.issue_for(volume).await?;
         }
@@ -274,7 +281,7 @@ fn table(volume: &CStorVolume, view: &View, read_only: bool, context: &Context) 
     let target = TargetVolume {
         volume: id.to_bytes(),
         name: volume.name_any(),
-        iqn: format!("{}{}", labels::IQN_PREFIX, volume.name_any()),
+        iqn: frontend::current_name(volume),
         blocks: blocks(volume)?,
         replicas: replicas.collect(),
         read_only,
@@ -325,7 +332,7 @@ fn is_up_to_date(status: &TargetStatus, table: &VolumeTable) -> bool {
             reported.sort_by(|a, b| a.pool.cmp(&b.pool));
             replicas.sort_by(|a, b| a.pool.cmp(&b.pool));
             let same = served.volume == wanted.volume && served.read_only == wanted.read_only;
-            same && served.blocks >= wanted.blocks && reported == replicas
+            same && served.iqn == wanted.iqn && served.blocks >= wanted.blocks && reported == replicas
         })
     };
     table.volumes.iter().all(serves)

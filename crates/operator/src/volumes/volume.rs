@@ -18,7 +18,7 @@ use ballast_api::k8s::config::{Config, VolumeSettings};
 use ballast_api::k8s::records::{SNAPSHOTS_ONLY, is_set};
 use ballast_api::k8s::replica::PROGRESS;
 use ballast_api::k8s::volume::CStorVolumeStatus;
-use ballast_api::k8s::{CStorVolume, CStorVolumeReplica, labels};
+use ballast_api::k8s::{CStorVolume, CStorVolumeReplica, Condition, labels};
 use ballast_api::{Cause, ReplicaRole};
 use ballast_kubeutil::finalizer;
 use ballast_planner::step::Plan;
@@ -32,7 +32,7 @@ use super::members::{Members, cached_replicas, list_replicas};
 use super::status::{
     add_findings, add_target_obstacle, add_violation, is_redundant, replica_progress, replica_statuses, volume_status,
 };
-use super::{form, idle, locality, objects, removal, rewind, salvage, share, target, usage};
+use super::{follow, form, idle, locality, nvme, objects, removal, rewind, salvage, share, target, usage};
 use crate::api;
 use crate::clock;
 use crate::context::{Context, POLL};
@@ -114,6 +114,7 @@ pub(super) async fn reconcile(volume: Arc<CStorVolume>, context: Arc<Context>) -
     let mut members = Members::observe(&volume, replicas, steady, &context)?;
     let mut next = Plan { step: None, waiting: blocker };
     let (mut in_use, mut obstacle) = (false, None);
+    let mut local = None;
     // Set while the volume waits for something that would not wake it.
     let mut needs_poll = is_set(&volume, REVOKING) || context.agenda.is_endangered(&volume.name_any());
     if formed
@@ -123,6 +124,7 @@ pub(super) async fn reconcile(volume: Arc<CStorVolume>, context: Arc<Context>) -
         members.view.group = members.view.group.filter(Group::has_quorum);
     } else if formed {
         next = members.plan(&volume, &context).await?;
+        local = follow::reconcile(&volume, &members.view, &context).await;
         let target = target::ensure(&volume, &members.view, settings.as_ref().ok(), &context).await?;
         (members.view.target, rejection, obstacle) = (target.state, rejection.or(target.rejection), target.obstacle);
         let is_attached = usage::is_attached(&volume, target.sessions, &context);
@@ -178,9 +180,12 @@ pub(super) async fn reconcile(volume: Arc<CStorVolume>, context: Arc<Context>) -
     if let Some(note) = rewind.unwrap_or_else(|error| Some(format!("cannot update the rewind window: {error}"))) {
         _ = next.waiting.get_or_insert(note);
     }
+    if let Some(note) = nvme::note(&volume) {
+        _ = next.waiting.get_or_insert(note);
+    }
     let is_redundant = formed && is_redundant(&volume, &members.view);
     context.exposure.record(&volume.name_any(), is_redundant, members.needed_pools(in_use));
-    update_status(&volumes, &volume, &old, &members, (&next, obstacle), &context).await?;
+    update_status(&volumes, &volume, &old, &members, (&next, obstacle, local), &context).await?;
     locality::improve(&volume, &members.view, is_settled, in_use, &context).await;
     if !formed || next.step.is_some() {
         return Ok(Next::After(PROGRESS_REQUEUE_DELAY));
@@ -189,29 +194,29 @@ pub(super) async fn reconcile(volume: Arc<CStorVolume>, context: Arc<Context>) -
     Ok(if may_sleep { Next::Dormant } else { Next::After(POLL) })
 }
 
-/// Applies the target's Service and records its address in the volume's spec.
+/// Applies the target's Service and its routes, and records its name and address in the volume's spec.
 async fn ensure_service(volumes: &Api<CStorVolume>, volume: &mut CStorVolume, context: &Context) -> Result<(), Error> {
     let services: Api<Service> = api::namespaced(&context.client, &context.options.namespace);
     let name = volume.name_any();
     let current = context.unpacked(&context.services, &name);
-    let service = api::ensure(&services, &objects::service(&context.options, volume), current.as_deref()).await?;
+    nvme::record_name(volumes, volume).await?;
+    let wanted = nvme::extend_service(objects::service(&context.options, volume), volume);
+    let service = api::ensure(&services, &wanted, current.as_deref()).await?;
     let address = service.spec.and_then(|spec| spec.cluster_ip).filter(|ip| !ip.is_empty());
     let address = address.ok_or_else(|| Error::NotYet(format!("the Service {name} has no address yet")))?;
     let portal = match address.contains(':') {
         true => format!("[{address}]:{}", labels::ISCSI_PORT),
         false => format!("{address}:{}", labels::ISCSI_PORT),
     };
-    let iqn = format!("{}{name}", labels::IQN_PREFIX);
-    let spec = &volume.spec;
-    if spec.target_portal.as_ref() != Some(&portal) || spec.iqn.as_ref() != Some(&iqn) {
-        let fields = json!({ "targetIP": address, "targetPort": labels::ISCSI_PORT.to_string(), "targetPortal": portal, "iqn": iqn });
+    if volume.spec.target_portal.as_ref() != Some(&portal) {
+        let fields =
+            json!({ "targetIP": address, "targetPort": labels::ISCSI_PORT.to_string(), "targetPortal": portal });
         api::merge(volumes, &name, &json!({ "spec": fields })).await?;
         volume.spec.target_ip = Some(address);
         volume.spec.target_port = Some(labels::ISCSI_PORT.to_string());
         volume.spec.target_portal = Some(portal);
-        volume.spec.iqn = Some(iqn);
     }
-    Ok(())
+    nvme::ensure_routes(volume, context).await
 }
 
 /// Sets the phase to Invalid. A volume with invalid settings is not created.
@@ -248,7 +253,7 @@ async fn update_status(
     volume: &CStorVolume,
     old: &CStorVolumeStatus,
     Members { replicas, view: observed, .. }: &Members,
-    (next, target_obstacle): (&Plan, Option<Cause>),
+    (next, target_obstacle, local): (&Plan, Option<Cause>, Option<Condition>),
     context: &Context,
 ) -> Result<(), Error> {
     let current = volume.status.clone().unwrap_or_default();
@@ -261,6 +266,7 @@ async fn update_status(
     if let Some(violation) = violation {
         add_violation(&mut new, &current, &violation, &clock::now);
     }
+    new.conditions.extend(local.map(|condition| condition.keep_time(&current.conditions, clock::now)));
     if new.phase != old.phase && !old.phase.is_empty() && new.phase != "Unknown" {
         let note = format!("{} -> {} {}", old.phase, new.phase, new.message);
         context.publish_event(volume, new.phase != "Healthy", &new.phase, note.trim()).await;

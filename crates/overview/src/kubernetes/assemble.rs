@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use ballast_api::Cause;
-use ballast_api::k8s::conditions::{CLOCK_SKEW, causes, has_cause};
+use ballast_api::k8s::conditions::{CLOCK_SKEW, NETWORK_FALLBACK, causes, has_cause};
 
 use super::advice::Host;
 use super::fetch::FetchError;
@@ -218,6 +218,7 @@ fn pool(pool: &objects::Pool) -> Pool {
     let notes =
         [condition("Schedulable", "False"), condition("OrphanedReplicas", "True"), condition(CLOCK_SKEW, "True")];
     let mut notes: Vec<String> = notes.into_iter().flatten().map(|condition| condition.message.clone()).collect();
+    notes.extend(condition(NETWORK_FALLBACK, "True").map(|condition| condition.message.clone()));
     notes.extend(pool.metadata.deletion_timestamp.as_ref().map(|_| String::from("it is being deleted")));
     Pool {
         name: pool.metadata.name.clone(),

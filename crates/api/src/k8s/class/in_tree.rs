@@ -6,8 +6,10 @@ use ballast_input::resembles;
 use k8s_openapi::api::storage::v1::StorageClass;
 use kube::ResourceExt as _;
 
+use crate::Frontend;
 use crate::k8s::config::typed::{self, Typed};
-use crate::k8s::config::{ConfigError, bounds};
+use crate::k8s::config::{ConfigError, PROTOCOL, bounds};
+use crate::k8s::frontend::Obstacle;
 use crate::k8s::labels;
 
 /// Settings that the provisioner refuses.
@@ -43,6 +45,10 @@ pub fn settings(class: &StorageClass, claim_annotations: &BTreeMap<String, Strin
     let is_on = |name: &str| config.text(name).is_some_and(|value| !value.eq_ignore_ascii_case("false"));
     if config.names().any(|name| typed::ENCRYPTION.iter().any(|word| resembles(name, word)) && is_on(name)) {
         return Err(SettingsError::Encrypted);
+    }
+    let is_nvme = |name: &str| config.text(name).is_some_and(|value| value.parse::<Frontend>() == Ok(Frontend::Nvme));
+    if config.names().any(|name| name.eq_ignore_ascii_case(PROTOCOL) && is_nvme(name)) {
+        warnings.push(Obstacle::InTree.to_string());
     }
     Ok(Typed { config, warnings })
 }

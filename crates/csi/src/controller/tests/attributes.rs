@@ -2,6 +2,7 @@
 
 use ballast_api::IoLimits;
 use ballast_api::k8s::class::csi::Attributes;
+use ballast_api::placement::DataLocality;
 use serde_json::Value;
 
 use super::*;
@@ -36,6 +37,30 @@ async fn a_class_changes_only_what_it_names() {
     assert_eq!(state(&world), (2, IoLimits::new(None, Some(20)), None));
     apply(&world, json!({ "replicaCount": "1", "trimIntervalDays": "1" })).await.unwrap();
     assert_eq!(state(&world), (1, IoLimits::new(None, Some(20)), Some(1)));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_new_volume_follows_its_pod_and_is_strict_only_with_one_replica() {
+    let world = World::new();
+    let pool = json!({ "metadata": { "name": "q", "labels": { labels::STORAGE_POOL_CLAIM: "fast" } }, "spec": {} });
+    world.sim.insert::<CStorPool>(&from_value(pool).unwrap()).unwrap();
+    let mode = || Config::parse(&world.volume("v").annotations()[labels::CONFIG]).unwrap().data_locality().unwrap();
+    world.create("v", None).await.unwrap();
+    assert_eq!(mode(), DataLocality::Follow);
+    apply(&world, json!({ "dataLocality": "strict-local", "dataLocalityDelay": "30s" })).await.unwrap();
+    for (name, value) in [("replicaCount", "2"), ("dataLocality", "near"), ("dataLocalityDelay", "0")] {
+        let status = apply(&world, json!({ name: value })).await.unwrap_err();
+        assert!(status.code() == Code::InvalidArgument && status.message().contains(name), "{status}");
+        assert_eq!(mode(), DataLocality::Strict);
+    }
+    apply(&world, json!({ "dataLocality": "disabled", "replicaCount": "2" })).await.unwrap();
+    assert_eq!(mode(), DataLocality::Off);
+
+    let mut strict = request("w");
+    strict.parameters.extend([("dataLocality".into(), "strict".into()), ("replicaCount".into(), "2".into())]);
+    assert_eq!(create::create(&world.controller(), strict.clone()).await.unwrap_err().code(), Code::InvalidArgument);
+    strict.parameters.insert("replicaCount".into(), "1".into());
+    create::create(&world.controller(), strict).await.unwrap();
 }
 
 #[tokio::test(start_paused = true)]

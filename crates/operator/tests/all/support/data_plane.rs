@@ -70,6 +70,7 @@ struct Group {
 #[derive(Debug, Default)]
 struct State {
     clock_offset_ms: Option<i64>,
+    storage_network: Option<ballast_api::control::StorageNetworkReport>,
     disks: BTreeMap<String, Disk>,
     stopped: BTreeSet<String>,
     read_only: BTreeSet<PoolId>,
@@ -110,6 +111,10 @@ fn refused(endpoint: &str, code: Code, message: &str) -> CallError {
 }
 
 impl FakeDataPlane {
+    pub(crate) fn set_storage_network(&self, report: &ballast_api::control::StorageNetworkReport) {
+        self.lock().storage_network = Some(report.clone());
+    }
+
     pub(crate) fn set_clock_offset(&self, millis: i64) {
         self.lock().clock_offset_ms = Some(millis);
     }
@@ -297,6 +302,7 @@ impl FakeDataPlane {
         let volume = |volume: &Value| TargetVolume {
             volume: text(&volume["volume"]).parse::<VolumeId>().unwrap().to_bytes(),
             name: text(&volume["name"]),
+            iqn: text(&volume["iqn"]),
             replicas: volume["replicas"]
                 .as_array()
                 .unwrap()
@@ -650,6 +656,7 @@ impl Processes for FakeDataPlane {
             history.frozen = state.groups[&id(&replica.volume)].frozen;
             report.histories.push(history);
         }
+        report.storage_network.clone_from(&state.storage_network);
         report.clock_offset_ms = state.clock_offset_ms;
         report.status = Some(status);
         Ok(report)
@@ -704,6 +711,7 @@ impl Processes for FakeDataPlane {
         let table = self.lock().targets.get(&name).cloned().unwrap_or_else(|| self.target_file(&name));
         let initiators = self.lock().initiators.clone();
         let served = |volume: &TargetVolume| TargetVolumeStatus {
+            iqn: volume.iqn.clone(),
             volume: volume.volume.clone(),
             replicas: volume.replicas.clone(),
             blocks: volume.blocks,
