@@ -512,12 +512,12 @@ impl Link {
         });
         self.shard.spawn(task.map(drop));
         let connection = Arc::new(Connection { out, responses: shared, reader: abort });
-        // With a storage network, both lanes lead to addresses of nodes, which can change hands.
-        if let Some((peer, prober)) = self.storage_peer()
+        // An address can pass to another pool, which must not be shown this peer's stamp.
+        if let Some((peer, prober)) = &self.probes
             && (lane.network == Network::Storage || version >= protocol::INTEGRITY)
+            && let Some(question) = prober.compose_for_stranger(*peer)
         {
-            let question = prober.compose_for_stranger(peer).ok_or(LinkError::Lost)?;
-            self.send_probe(&connection, peer, question.encode()).await?;
+            self.send_probe(&connection, *peer, question.encode()).await?;
         }
         *self.protocol.lock().unwrap_or_else(PoisonError::into_inner) = Some(version);
         self.exchange(lane, &connection).await?;

@@ -172,6 +172,23 @@ async fn an_address_that_moves_to_another_pool_is_left_and_the_new_one_is_learne
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_pool_that_inherits_a_primary_address_is_not_taken_for_reverted() {
+    let rig = Rig::new(3, 1).await;
+    let stranger = 3;
+    rig.group.create(stranger, 4, Vec::new()).await.unwrap();
+    let load = rig.load().await;
+    let moved = rig.group.nodes[1].id;
+    // A new link probes first, and so learns a recent stamp.
+    for (endpoint, is_own) in [(&rig.group.nodes[1].endpoint, true), (&rig.group.nodes[stranger].endpoint, false)] {
+        rig.directory(0).set([(moved, endpoint.clone())]);
+        assert_eq!(rig.directory(0).link(moved).unwrap().reach().await.is_ok(), is_own);
+    }
+    assert!(!rig.group.status(stranger).await.unwrap().recovering);
+    rig.set_peers(0);
+    rig.verify(load).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_rebuild_moves_to_the_storage_network_and_also_reaches_a_pool_without_an_address() {
     const ENTRIES: u64 = 2 * KEEP_ENTRIES;
     let rig = Rig::new(1, 2).await;
