@@ -20,11 +20,6 @@ pub(super) async fn create(args: VolumeCreateArgs) -> anyhow::Result<()> {
     let replicas = args.replicas.map(usize::try_from).transpose()?;
     let served =
         create_volume(&dir, args.name.clone(), args.size.0, replicas, args.protocol.unwrap_or_default()).await?;
-    let access = Access::of(&dir, &args.name).await?;
-    access.announce(args.output, &format!("volume {} created, {}", args.name, args.size));
-    if !served {
-        args.output.message(NOT_SERVED);
-    }
     let WindowArgs { rewind_window, rewind_budget } = args.window;
     if let Some(seconds @ 1..) = rewind_window {
         set_rewind(&dir, args.name.clone(), rewind_window, rewind_budget).await.map_err(|error| {
@@ -35,6 +30,11 @@ pub(super) async fn create(args: VolumeCreateArgs) -> anyhow::Result<()> {
             let set = command(&dir, &format!("volume set {} --rewind-window {seconds}s{budget}", args.name));
             anyhow!("{error}\nthe volume exists, but has no rewind window; set it with `{set}`")
         })?;
+    }
+    let access = Access::of(&dir, &args.name).await?;
+    access.announce(args.output, &format!("volume {} created, {}", args.name, args.size));
+    if !served {
+        args.output.message(NOT_SERVED);
     }
     args.output.result(&access.to_json(served))
 }

@@ -163,7 +163,10 @@ async fn ensure_deployment(
         .collect();
     let mut wanted = objects::deployment(&context.options, settings, volume, &hosts);
     nvme::extend_deployment(&mut wanted, volume);
+    let usual_strategy = wanted.spec.strategy.clone();
     if let Some(current) = &current {
+        // The strategy is chosen for each restart, and is no reason for one.
+        wanted.spec.strategy.clone_from(&current.spec.strategy);
         // Keep the affinities from the Deployment's creation: moving a replica must not restart the
         // target.
         let old = current.spec.template.spec.as_ref().and_then(|pod| pod.affinity.clone()).unwrap_or_default();
@@ -198,7 +201,7 @@ async fn ensure_deployment(
     if let Some(tls) = &context.tls {
         tls.secure_target(&mut wanted, volume)?;
     }
-    follow::steer_target(&mut wanted, current.as_deref(), volume, &hosts, !unresponsive, context);
+    follow::steer_target(&mut wanted, current.as_deref(), volume, &hosts, sessions.is_some(), context);
     let restarts = current.as_deref().is_some_and(|current| api::differs(&wanted, current));
     if !restarts
         && let Some(sessions) = sessions
@@ -211,6 +214,9 @@ async fn ensure_deployment(
         if let Some(tls) = &context.tls {
             tls.issue_for(volume).await?;
         }
+        // A target that is of no use must not wait for a replacement that a quota or a full node blocks.
+        let is_useless = current.is_some() && (unresponsive || is_unused);
+        wanted.spec.strategy = if is_useless { Some(objects::rolling_update_strategy()) } else { usual_strategy };
         api::ensure(&deployments, &wanted, current.as_deref()).await?;
     }
     Ok(())

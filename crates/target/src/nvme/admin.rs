@@ -1,7 +1,7 @@
 //! A controller's admin queue: properties, features and asynchronous events (Base, "Admin Command Set").
 
 use std::net::SocketAddr;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use super::command::{Command, Completion, Status, fabrics};
 use super::identify::{ANA_NOTICES, NAMESPACE_NOTICES, Namespace, VERSION, identify};
@@ -37,6 +37,10 @@ const INERT_FEATURES: [u8; 5] = [0x01, 0x02, 0x04, 0x05, 0x0a];
 /// For a host that asks for no timeout. Without one, a dead host's controller would stay for ever.
 const DEFAULT_KEEP_ALIVE: Duration = Duration::from_secs(120);
 const MAX_KEEP_ALIVE: Duration = Duration::from_secs(3600);
+
+/// Seconds after which a new size is announced again. A standby may report the old one for a while, and
+/// Linux then uses this path only once it has been rescanned.
+const REMINDERS: [u64; 2] = [3, 20];
 
 /// What a controller presents.
 pub(crate) enum Subject {
@@ -76,6 +80,8 @@ pub(crate) struct Admin {
     masked: u32,
     /// The namespace as the host last read it. A difference from the current one is an event.
     reported: Option<Namespace>,
+    /// When to repeat the last namespace notice.
+    reminders: Vec<Instant>,
     ana_changes: u64,
     event_requests: Vec<Ticket>,
 }
@@ -91,6 +97,7 @@ impl Admin {
             enabled: 0,
             masked: 0,
             reported: subject.namespace().copied(),
+            reminders: Vec::new(),
             ana_changes: 0,
             event_requests: Vec::new(),
         }
@@ -139,12 +146,16 @@ impl Admin {
     }
 
     /// Reports what the host does not know yet (Base, "Asynchronous Event Request command").
-    pub(crate) fn notify(&mut self, subject: &Subject, queue: &mut Queue) {
+    pub(crate) fn notify(&mut self, now: Instant, subject: &Subject, queue: &mut Queue) {
         const NOTICE: u8 = 2;
         let Some((reported, current)) = self.reported.zip(subject.namespace()) else { return };
+        if reported.state != current.state {
+            self.reminders = REMINDERS.map(|seconds| now + Duration::from_secs(seconds)).into();
+        }
+        let is_reminder_due = self.reminders.extract_if(.., |at| *at <= now).count() > 0;
         for (kind, has_changed, information, page) in [
             (ANA_NOTICES, reported.ana != current.ana, 3, logs::ANA),
-            (NAMESPACE_NOTICES, reported.state != current.state, 0, logs::CHANGED_NAMESPACES),
+            (NAMESPACE_NOTICES, reported.state != current.state || is_reminder_due, 0, logs::CHANGED_NAMESPACES),
         ] {
             let is_due = has_changed && self.enabled & !self.masked & kind != 0;
             if is_due && let Some(ticket) = self.event_requests.pop() {
@@ -230,7 +241,8 @@ impl Admin {
             logs::HEALTH => logs::health(),
             logs::FIRMWARE_SLOTS => logs::firmware_slots(),
             logs::CHANGED_NAMESPACES => {
-                let page = logs::changed_namespaces(reported.state != current.state);
+                let page =
+                    logs::changed_namespaces(reported.state != current.state || self.masked & NAMESPACE_NOTICES != 0);
                 if !retains_event {
                     reported.state = current.state;
                     self.masked &= !NAMESPACE_NOTICES;

@@ -1,6 +1,6 @@
 //! Seeded property tests of the parsers and state machines.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use ballast_api::nvme::Key;
 use proptest::collection::vec;
@@ -90,7 +90,7 @@ impl Controller {
         if let Some(request) = queue.take() {
             admin.on_request(request, subject, queue);
         }
-        admin.notify(subject, queue);
+        admin.notify(Instant::now(), subject, queue);
         output(queue)
     }
 }
@@ -108,6 +108,10 @@ fn an_event_is_reported_once_until_its_log_page_is_read() {
     assert_eq!((responses.len(), responses[0][28 + 32]), (1, AnaState::Optimized as u8));
     let grown = Namespace { ana: AnaState::Optimized, state: UnitState { blocks: 2000, ..UNIT }, ..NAMESPACE };
     assert_eq!(le32(&controller.call(&command(0x18, &[]), &Subject::Volume(grown))[1], 8), 0x04_00_02);
+    controller.call(&command(2, &[(8, 4), (10, 4)]), &Subject::Volume(grown));
+    controller.call(&request, &Subject::Volume(grown));
+    controller.0.notify(Instant::now() + Duration::from_secs(60), &Subject::Volume(grown), &mut controller.1);
+    assert_eq!(le32(&output(&mut controller.1)[0], 8), 0x04_00_02, "growth is announced again");
 }
 
 #[test]

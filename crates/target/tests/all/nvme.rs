@@ -80,10 +80,11 @@ async fn a_malformed_key_or_an_unreadable_state_admits_nobody() {
 
 #[tokio::test]
 async fn revocation_closes_a_controller_and_waits_for_its_writes() {
-    let (server, host, device) = serve(|_| {}).await;
+    let (server, host, device) = serve(|config| config.login_timeout = Duration::from_secs(3600)).await;
     let (name, secret) = attach(&device, "csi-a");
     let host = Host { name: &name, secret: Some(&secret), ..host };
     let mut controller = host.connect().await.unwrap();
+    let _stalled = Host { secret: None, ..host }.queue(controller.id, 2).await.unwrap();
     device.hold();
     controller.io.start_write(1).await;
     device.wait_for_writes(1).await;
@@ -119,6 +120,9 @@ async fn a_write_on_an_abandoned_path_cannot_overwrite_a_newer_one() {
     device.wait_for_writes(1).await;
     new.io.start_write(2).await;
     assert_eq!(old.admin.receive().await, Err(Failure::Closed));
+    for _ in 0..2 {
+        new.admin.call(0x18, &[], &[]).await.unwrap();
+    }
     assert!(timeout(QUIET, device.wait_for_writes(2)).await.is_err(), "the old path's write is still in flight");
     device.release();
     new.io.receive().await.unwrap();
@@ -126,6 +130,19 @@ async fn a_write_on_an_abandoned_path_cannot_overwrite_a_newer_one() {
     assert_eq!(old.io.receive().await, Err(Failure::Closed));
     assert_eq!((other.io.read().await, new.admin.log(0x0c).await[32]), (Ok(2), 1));
     assert!(host.queue(new.id, 1).await.is_err(), "nor can a queue be replaced within its controller");
+}
+
+#[tokio::test]
+async fn a_late_write_on_an_abandoned_spare_does_not_land() {
+    let (_server, host, device) = serve(|_| {}).await;
+    let (mut primary, mut spare) = (host.connect().await.unwrap(), host.connect().await.unwrap());
+    spare.io.start_write(1).await;
+    assert_eq!(primary.admin.receive().await, Err(Failure::Closed));
+    spare.admin.send(0x18, &[], &[]).await;
+    assert!(timeout(QUIET, device.wait_for_writes(1)).await.is_err());
+    drop(spare.admin);
+    assert_eq!(spare.io.receive().await, Err(Failure::Closed));
+    assert_eq!(host.connect().await.unwrap().io.read().await, Ok(0));
 }
 
 #[tokio::test]

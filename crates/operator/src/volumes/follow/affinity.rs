@@ -36,7 +36,7 @@ pub(in crate::volumes) fn steer_target(
     current: Option<&Deployment>,
     volume: &CStorVolume,
     hosts: &[String],
-    responds: bool,
+    serves: bool,
     context: &Context,
 ) {
     if let Some(id) = current.and_then(followed) {
@@ -45,7 +45,7 @@ pub(in crate::volumes) fn steer_target(
     let stay = *context.ledger().stay(&volume.name_any());
     // A target that is there by chance must not leave when it restarts for another reason.
     let renews =
-        |current: &Deployment| responds && stay.is_preferred && (stay.moves_target || api::differs(&*wanted, current));
+        |current: &Deployment| serves && stay.is_preferred && (stay.moves_target || api::differs(&*wanted, current));
     if !current.is_none_or(renews) {
         return;
     }

@@ -62,6 +62,7 @@ pub(super) async fn run<D: BlockDevice>(
             request = link.next_request() => {
                 let request = request?;
                 last_command = Instant::now();
+                controller.count_admin_command();
                 probes.drain(..).for_each(|probe| _ = probe.send(()));
                 if is_authentication(&request.command) {
                     reauthentication.on_request(fabric, names, request, &mut link.queue)?;
@@ -78,7 +79,7 @@ pub(super) async fn run<D: BlockDevice>(
             // Its commands take time in proportion to the number of volumes.
             tokio::task::yield_now().await;
         } else {
-            admin.notify(&subject()?, &mut link.queue);
+            admin.notify(Instant::now().into_std(), &subject()?, &mut link.queue);
             controller.set_listening(admin.is_listening());
         }
     }

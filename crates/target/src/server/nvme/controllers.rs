@@ -3,7 +3,8 @@
 //! A host that gives up on a path retries its writes on another at once, and the first attempts may still arrive
 //! later. So only one controller of each host, its *primary*, writes to a subsystem. ANA reports the others as
 //! non-optimized, which a host uses only after it has lost the primary. The first write through one of them
-//! therefore closes the host's other controllers, and waits for their device calls.
+//! therefore closes the host's other controllers, and waits for their device calls. That write may itself be a late
+//! one, so it also waits for a round trip on its own admin queue.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
@@ -31,6 +32,7 @@ pub(super) struct Controller<D> {
     reason: OnceLock<&'static str>,
     /// A bit for each I/O queue that has ever connected.
     queues: AtomicU32,
+    admin_commands: watch::Sender<u64>,
     is_listening: AtomicBool,
     is_primary: AtomicBool,
     /// Set once this is the primary, and its predecessors have ended.
@@ -73,6 +75,10 @@ impl<D> Controller<D> {
     /// Fails if the queue has connected before. Its old connection could still carry writes.
     pub(super) fn add_queue(&self, id: u16) -> bool {
         self.queues.fetch_or(1 << id, Ordering::SeqCst) & (1 << id) == 0
+    }
+
+    pub(super) fn count_admin_command(&self) {
+        self.admin_commands.send_modify(|count| *count += 1);
     }
 
     pub(super) fn set_listening(&self, is_listening: bool) {
@@ -140,6 +146,7 @@ impl<D> Controllers<D> {
             phase: watch::Sender::new(Phase::New),
             reason: OnceLock::new(),
             queues: AtomicU32::new(0),
+            admin_commands: watch::Sender::new(0),
             is_listening: AtomicBool::new(false),
             is_primary: AtomicBool::new(false),
             may_write: OnceCell::new(),
@@ -165,11 +172,14 @@ impl<D> Controllers<D> {
     /// Makes a controller the primary. Returns when it may write, which is never if it has been closed.
     pub(super) async fn promote(&self, controller: &Controller<D>) {
         let promote = async || {
+            let before = *controller.admin_commands.borrow();
             let Some(closed) = self.close_siblings(controller) else { return std::future::pending().await };
             for mut phase in closed {
                 // The sender is dropped with its controller.
                 while phase.changed().await.is_ok() {}
             }
+            // One command may have been delayed with the write. The ANA change prompts two more at once.
+            _ = controller.admin_commands.subscribe().wait_for(|count| *count >= before + 2).await;
         };
         controller.may_write.get_or_init(promote).await;
     }

@@ -9,6 +9,7 @@ use ballast_client::BlockDevice;
 use super::controllers::Controller;
 use super::fabric::Fabric;
 use super::link::Link;
+use crate::nvme::admin::Phase;
 use crate::nvme::auth::{Keys, Transaction};
 use crate::nvme::command::{Completion, Status};
 use crate::nvme::connect::{Connect, Names, Parameter};
@@ -33,10 +34,15 @@ pub(super) async fn run<D: BlockDevice>(
     if let Some(keys) = controller.grant.keys.clone() {
         let mut transaction = begin(&connect.names, keys)?;
         while transaction.verdict().is_none() {
-            let Request { ticket, command, data, .. } = link.next_request().await?;
+            let Request { ticket, command, data, .. } = tokio::select! {
+                request = link.next_request() => request?,
+                // A revocation waits for everything that holds the controller.
+                () = controller.reaches(Phase::Stopped) => return Err(EndReason::ClosedByTarget(controller.reason())),
+            };
             link.queue.complete(ticket, transaction.on_command(&command, &data));
         }
         if transaction.verdict() != Some(true) {
+            drop(controller);
             return Err(refuse(link, "authentication failed").await);
         }
     }

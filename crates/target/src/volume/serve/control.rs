@@ -38,7 +38,7 @@ impl TargetControl for ControlService {
     }
 
     async fn status(&self, _request: Request<Empty>) -> Result<Response<TargetStatus>, Status> {
-        self.volumes.table().values().for_each(|entry| entry.demand.poll.notify_waiters());
+        self.volumes.table().values().for_each(|entry| entry.demand.polls.send_modify(|polls| *polls += 1));
         let volumes = self.volumes.status();
         let portal = self.portals.first().map(SocketAddr::to_string).unwrap_or_default();
         Ok(Response::new(TargetStatus { portal, volumes }))

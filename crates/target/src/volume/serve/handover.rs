@@ -28,22 +28,31 @@ const HOSTS_TIMEOUT: Duration = Duration::from_secs(8);
 const OLD_ROUTE_DELAY: Duration = Duration::from_secs(1);
 /// and this long to add a new one.
 const NEW_ROUTE_DELAY: Duration = Duration::from_secs(3);
+const REPORT_LIFETIME: Duration = Duration::from_secs(5);
 
 const _: () = assert!(HOSTS_TIMEOUT.as_secs() < LEAVE_TIMEOUT.as_secs(), "the old target must outwait its successor");
 
 /// Decides when a successor takes over from an owner that is leaving.
 pub(super) struct Schedule {
     started: Instant,
+    last_report: Instant,
     leaving_since: Option<Instant>,
 }
 
 impl Schedule {
     pub(super) fn new(now: Instant) -> Self {
-        Self { started: now, leaving_since: None }
+        Self { started: now, last_report: now, leaving_since: None }
     }
 
-    /// `leaving`: the owner's NVMe hosts, if it is leaving. `ready`: the hosts with a path to this target.
+    /// Whether the size and attachments that the leader last reported are too old to show to hosts.
+    pub(super) fn is_stale(&self, now: Instant) -> bool {
+        now - self.last_report >= REPORT_LIFETIME
+    }
+
+    /// Takes a report of the leader. `leaving`: the owner's NVMe hosts, if it is leaving.
+    /// `ready`: the hosts with a path to this target.
     pub(super) fn is_due(&mut self, now: Instant, leaving: Option<&[String]>, ready: &BTreeSet<String>) -> bool {
+        self.last_report = now;
         let Some(hosts) = leaving else {
             self.leaving_since = None;
             return false;

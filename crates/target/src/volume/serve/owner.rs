@@ -57,6 +57,11 @@ impl OwnerLookup {
         self.reached
     }
 
+    /// Whether the leader itself responded during the last lookup.
+    pub(super) fn reached_leader(&self) -> bool {
+        self.leader.is_some()
+    }
+
     /// Queries the cached leader, then every replica. `None` if no leader can be reached.
     pub(super) async fn find(&mut self, replicas: &[Endpoint]) -> Option<Owner> {
         self.reached = false;

@@ -18,7 +18,7 @@ use ballast_api::replica::WatchReply;
 use ballast_api::{Epoch, VolumeId};
 use ballast_client::{RaftVolume, VolumeState};
 use ballast_rpc::Endpoint;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
 use super::handover::{self, Schedule};
@@ -39,6 +39,9 @@ const OWNERSHIP_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// A target that reaches no replica for this long releases the volume, because the other target may
 /// still reach them.
 const ISOLATION_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// How long a standby leaves a volume to an owner whose leader it cannot reach.
+const PARTITION_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// How long a replacement waits for a live owner to leave. One that has lost its kubelet never does.
 const REPLACEMENT_TIMEOUT: Duration = Duration::from_secs(15);
@@ -62,6 +65,9 @@ pub(super) trait Failover {
 
     /// Takes the volume over and serves it. `known_epoch` is the newest epoch that the leader reported.
     fn promote(&self, id: VolumeId, known_epoch: Epoch) -> Option<Arc<RaftVolume>>;
+
+    /// Ends the volume's sessions and controllers, and refuses new ones. Its status stays as it is.
+    fn disconnect(&self, id: VolumeId);
 
     /// Stops serving the volume and ends its sessions.
     fn demote(&self, id: VolumeId);
@@ -89,11 +95,32 @@ impl Vacancy {
     }
 }
 
+/// Detects that the leader's node has lost only its pod network. Over a storage network it keeps its quorum, and an
+/// owner beside it stays connected, out of the initiators' reach.
+#[derive(Debug, Default)]
+struct Partition {
+    /// With the number of status polls at that time.
+    since: Option<(Instant, u64)>,
+}
+
+impl Partition {
+    /// `is_relayed`: only a follower reached the leader. Returns whether a standby should take over. A poll
+    /// shows that it is not the standby that is cut off.
+    fn observe(&mut self, now: Instant, is_relayed: bool, polls: u64) -> bool {
+        if !is_relayed {
+            self.since = None;
+            return false;
+        }
+        let (since, polls_before) = *self.since.get_or_insert((now, polls));
+        now - since >= PARTITION_TIMEOUT && polls > polls_before
+    }
+}
+
 /// Alternates between the standby and active roles until the volume is removed.
-pub(super) async fn run(volumes: Arc<impl Failover>, id: VolumeId) {
+pub(super) async fn run(volumes: Arc<impl Failover>, id: VolumeId, demand: Arc<Demand>) {
     let mut lookup = OwnerLookup::new(id);
     loop {
-        let Some(epoch) = wait_for_turn(&*volumes, id, &mut lookup).await else { return };
+        let Some(epoch) = wait_for_turn(&*volumes, id, &mut lookup, &demand).await else { return };
         let Some(device) = volumes.promote(id, epoch) else { return };
         tokio::select! {
             () = device.fenced() => {}
@@ -108,8 +135,8 @@ pub(super) async fn run(volumes: Arc<impl Failover>, id: VolumeId) {
 pub(super) struct Demand {
     /// It has made a call that only the owner can serve.
     pub(super) call: Notify,
-    /// It has asked for the status.
-    pub(super) poll: Notify,
+    /// How often it has asked for the status.
+    pub(super) polls: watch::Sender<u64>,
 }
 
 /// Replaces a volume's only target. Once superseded, it takes a vacant volume back only on demand, because
@@ -132,8 +159,9 @@ pub(super) async fn replace(volumes: Arc<impl Failover>, id: VolumeId, demand: A
     drop(lookup);
     while let Some(device) = volumes.promote(id, Epoch(0)) {
         device.fenced().await;
+        volumes.disconnect(id);
         loop {
-            demand.poll.notified().await;
+            _ = demand.polls.subscribe().changed().await;
             if stays_vacant(&*volumes, id).await {
                 break;
             }
@@ -172,13 +200,23 @@ pub async fn stand_by(id: VolumeId, replicas: Vec<Endpoint>) -> Option<Epoch> {
 
 /// Redirects initiators to the owner until a takeover is due, then returns the newest epoch.
 /// Returns `None` if the volume has been removed.
-async fn wait_for_turn(volumes: &impl Failover, id: VolumeId, lookup: &mut OwnerLookup) -> Option<Epoch> {
+async fn wait_for_turn(
+    volumes: &impl Failover,
+    id: VolumeId,
+    lookup: &mut OwnerLookup,
+    demand: &Demand,
+) -> Option<Epoch> {
+    let mut partition = Partition::default();
     let (mut vacancy, mut schedule) = (Vacancy::default(), Schedule::new(Instant::now()));
     let mut timer = tokio::time::interval(POLL_INTERVAL);
     loop {
         timer.tick().await;
         let owner = lookup.find(&volumes.endpoints(id)?).await;
-        if vacancy.observe(Instant::now(), owner.as_ref()) || is_offered(volumes, id, lookup, &mut schedule).await {
+        let polls = *demand.polls.borrow();
+        if vacancy.observe(Instant::now(), owner.as_ref())
+            || partition.observe(Instant::now(), owner.is_some() && !lookup.reached_leader(), polls)
+            || is_offered(volumes, id, lookup, &mut schedule).await
+        {
             return owner.map(|owner| owner.epoch);
         }
         volumes.redirect(id, owner.filter(|owner| owner.present).and_then(|owner| owner.portal));
@@ -190,7 +228,12 @@ async fn is_offered(volumes: &impl Failover, id: VolumeId, lookup: &OwnerLookup,
     if volumes.is_leaving() {
         return false;
     }
-    let Some(report) = lookup.watch().await else { return false };
+    let Some(report) = lookup.watch().await else {
+        if schedule.is_stale(Instant::now()) {
+            volumes.disconnect(id);
+        }
+        return false;
+    };
     schedule.is_due(Instant::now(), report.is_leaving.then_some(&report.hosts[..]), &volumes.prepare(id, &report))
 }
 
@@ -223,6 +266,17 @@ async fn wait_for_ownership_loss(volumes: &impl Failover, id: VolumeId, device: 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_the_standby_that_the_control_plane_reaches_takes_over_in_a_partition() {
+        let (start, mut partition) = (Instant::now(), Partition::default());
+        let later = start + PARTITION_TIMEOUT;
+        assert!(!partition.observe(start, true, 4));
+        assert!(!partition.observe(later, true, 4));
+        assert!(partition.observe(later, true, 5));
+        assert!(!partition.observe(later, false, 6));
+        assert!(!partition.observe(later, true, 7) && !partition.observe(later, true, 8));
+    }
 
     #[test]
     fn takeover_waits_for_an_uninterrupted_grace_period() {

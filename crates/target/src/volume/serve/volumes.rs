@@ -242,7 +242,7 @@ impl Volumes {
         let mut entry = Entry { iqn, name, replicas: peers, blocks, read_only, closed, device, demand, failover };
         if self.settings.standby.is_some() {
             self.server.send_elsewhere(&entry.iqn, None, self.access());
-            entry.failover.spawn(standby::run(self.clone(), id));
+            entry.failover.spawn(standby::run(self.clone(), id, entry.demand.clone()));
         } else if self.settings.handover {
             self.server.send_elsewhere(&entry.iqn, None, self.access());
             entry.failover.spawn(standby::replace(self.clone(), id, entry.demand.clone()));
@@ -356,6 +356,12 @@ impl Failover for Volumes {
         let entry = table.get_mut(&id)?;
         let opened = self.open(id, known_epoch, entry);
         opened.inspect_err(|status| tracing::error!(volume = entry.name, error = status.message(), "not served")).ok()
+    }
+
+    fn disconnect(&self, id: VolumeId) {
+        if let Some(entry) = self.table().get(&id) {
+            self.server.remove_target(&entry.iqn);
+        }
     }
 
     fn demote(&self, id: VolumeId) {

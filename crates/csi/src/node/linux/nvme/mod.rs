@@ -70,7 +70,7 @@ impl Nvme {
         let Controller { volume, user, .. } = controllers.first()?;
         let has = |state: State| controllers.iter().any(|controller| controller.state == state);
         let link = Link::Nvme {
-            lacks_path: self.missing_port(controllers).is_some(),
+            lacks_path: self.missing_port(controllers).is_some() || is_misrouted(controllers),
             only_standby: has(State::Standby) && !has(State::Serving),
         };
         let disk = controllers.iter().find_map(|controller| {
@@ -112,6 +112,9 @@ impl Nvme {
 
     pub(super) fn restore_paths(&self, session: &Session) -> Result<()> {
         let controllers = self.controllers(session)?;
+        if is_misrouted(&controllers) {
+            return controllers.iter().try_for_each(|controller| trigger(controller, "reset_controller"));
+        }
         let existing = controllers.iter().find_map(|one| Some((one.portal?.ip(), &one.directory)));
         let (Some((ip, directory)), Some(port)) = (existing, self.missing_port(&controllers)) else { return Ok(()) };
         let key = fs::read_to_string(directory.join(KEY_ATTRIBUTE)).map_err(Fault::io("read a controller's key"))?;
@@ -155,6 +158,11 @@ impl Nvme {
         }
         Ok(())
     }
+}
+
+/// Both ports led to the standby while it was the only ready pod. A live controller does not follow a new route.
+fn is_misrouted(controllers: &[Controller]) -> bool {
+    controllers.len() > 1 && controllers.iter().all(|controller| controller.state == State::Standby)
 }
 
 /// Recent kernels refuse a host NQN with two ids, and an id with two host NQNs.

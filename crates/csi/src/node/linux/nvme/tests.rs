@@ -42,6 +42,7 @@ impl Node {
         put(KEY_ATTRIBUTE, &Key::of_secret(b"hunter2").unwrap().to_text());
         put("delete_controller", "");
         put("rescan_controller", "");
+        put("reset_controller", "");
     }
 
     fn session(&self) -> Session {
@@ -159,6 +160,16 @@ fn a_missing_path_is_restored_with_the_options_of_the_login() {
     assert_eq!(connects[2..], connects[..1]);
     let key = node.root.path().join("sys/class/nvme/nvme1").join(KEY_ATTRIBUTE);
     assert_eq!(key.metadata().unwrap().permissions().mode() & 0o777, 0o600);
+}
+
+#[test]
+fn controllers_reconnect_if_both_are_on_the_standby() {
+    let node = Node::new();
+    node.controller(0, "live", "inaccessible");
+    node.controller(1, "live", "inaccessible");
+    assert_eq!(node.session().link, Link::Nvme { lacks_path: true, only_standby: true });
+    node.nvme.restore_paths(&node.session()).unwrap();
+    assert_eq!(node.triggered("reset_controller"), [true, true]);
 }
 
 #[test]
