@@ -138,3 +138,34 @@ pub(crate) fn drop_the_leaders_object(world: &mut World) {
         world.recover();
     }
 }
+
+/// Entries that only the leader has are damaged. It must then send them, to the one follower that returns.
+pub(crate) fn damage_uncommitted_entries(world: &mut World, leader: usize) {
+    lead_on(world, leader);
+    let [returning, absent] = [1, 2].map(|step| (leader + step) % 3);
+    world.switch_off(returning, u64::MAX);
+    world.switch_off(absent, u64::MAX);
+    world.wait(1500);
+    // It would send the entries from memory.
+    world.switch_off(leader, 0);
+    world.wait(1000);
+    if let Some(newest) = damage::payload(&world.nodes[leader], MAIN).pop() {
+        damage::spoil_logged(world, leader, MAIN, newest);
+    }
+    world.outages.insert(returning, 0);
+    world.expect_writes(60_000, "a damaged entry blocks writes");
+    world.recover();
+}
+
+/// A follower is reverted while its appends hang, so that a heartbeat finds out and the log is purged under the stream.
+pub(crate) fn revert_behind_a_stalled_stream(world: &mut World, follower: usize) {
+    let (leader, _) = cast_around(world, follower);
+    let image = world.nodes[follower].disks.copy();
+    world.wait(PROBED_MILLIS);
+    world.network.faults.borrow_mut().insert((leader, follower), LinkFault::DropsLarge);
+    let [down, stalled] = [1500, 8000].map(|millis| world.random.below(millis));
+    world.switch_off(follower, world.now + down);
+    world.nodes[follower].disks = image;
+    world.wait(down + stalled);
+    world.recover();
+}

@@ -36,7 +36,7 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 
-use anyhow::{Result, bail, ensure};
+use anyhow::{Context as _, Result, bail, ensure};
 use ballast_pool::PoolBug;
 use ballast_replica::planted::{Bug, RarePath, Safeguard};
 use ballast_tests::runner::{self, Outcome, TestResult};
@@ -53,6 +53,8 @@ const IDLE: &str = "SIM_IDLE";
 const REWIND: &str = "SIM_REWIND";
 /// If set, a seed runs a scenario of [`copies`].
 const COPIES: &str = "SIM_COPIES";
+/// The name of a [`RarePath`]. If set, a seed runs the drill that aims at it.
+const PATH: &str = "SIM_PATH";
 /// The name of each bug that can be planted, how to plant it, and the violation that counts as a catch.
 /// An assertion that a release build leaves out does not count.
 type Planted = (&'static str, fn(), &'static str);
@@ -128,6 +130,8 @@ fn simulate(seed: u64, bug: &str) -> ExitCode {
     let is_set = |name| env::var_os(name).is_some();
     let summary = if is_set(IDLE) {
         idle::run(seed)
+    } else if let Ok(path) = env::var(PATH) {
+        format!("reached: {}", scenario::aim_at(seed, &path))
     } else if is_set(COPIES) {
         copies::run(seed)
     } else {
@@ -162,18 +166,29 @@ fn reaches(seed: u64, path: impl std::fmt::Debug) -> TestResult {
     Ok(Outcome::Passed)
 }
 
+fn drill_reaches(path: RarePath) -> TestResult {
+    for seed in 0..100 {
+        let run = summary(child(seed, None)?.env(PATH, format!("{path:?}")));
+        if run.with_context(|| format!("{PATH}={path:?} SIM_SEED={seed}"))?.contains("reached: true") {
+            println!("seed {seed} reaches {path:?}");
+            return Ok(Outcome::Passed);
+        }
+    }
+    bail!("the drill no longer reaches {path:?}")
+}
+
 fn a_damaged_uncommitted_entry_does_not_block_writes() -> TestResult {
-    reaches(92_400_259, RarePath::SentDamagedEntry)
+    drill_reaches(RarePath::SentDamagedEntry)
 }
 
 fn a_stream_that_outlives_a_purge_ends() -> TestResult {
-    reaches(92_400_577, RarePath::StreamOutlivedPurge)
+    drill_reaches(RarePath::StreamOutlivedPurge)
 }
 
 fn a_leader_whose_object_was_dropped_is_kept_or_replaced() -> TestResult {
     // The first seed has no free pool.
-    reaches(92_400_013, scenario::DroppedLeader)?;
-    reaches(92_400_098, scenario::DroppedLeader)
+    reaches(95_000_192, scenario::DroppedLeader)?;
+    reaches(95_000_244, scenario::DroppedLeader)
 }
 
 fn the_last_good_copy_survives() -> TestResult {

@@ -2,11 +2,12 @@
 
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use ballast_replica::planted::{RarePath, Safeguard};
 
 use crate::volume::COMPARED;
-use crate::world::World;
+use crate::world::{Layout, World};
 use crate::{admin, drills, faults, liveness, rewind, verify};
 
 const ROUNDS: usize = 7;
@@ -14,6 +15,21 @@ const ROUNDS: usize = 7;
 /// Like a [`RarePath`], but in the controller: a voter led its group after its object was dropped.
 #[derive(Debug)]
 pub(crate) struct DroppedLeader;
+
+/// Runs the drill that aims at the [`RarePath`] of this name. Panics at a violation, and returns whether it got there.
+pub(crate) fn aim_at(seed: u64, name: &str) -> bool {
+    let drills: [(_, fn(&mut World, usize)); 2] = [
+        (RarePath::SentDamagedEntry, drills::damage_uncommitted_entries),
+        (RarePath::StreamOutlivedPurge, drills::revert_behind_a_stalled_stream),
+    ];
+    let (path, drill) = drills.into_iter().find(|(path, _)| format!("{path:?}") == name).expect("no such path");
+    let layout = Layout { replicas: 3, grace: Duration::from_secs(300), reads_may_fail: true };
+    let mut world = World::with_layout(seed, Some(layout));
+    world.recover();
+    drill(&mut world, 0);
+    verify::compare_replicas(&mut world);
+    path.was_reached()
+}
 
 /// Panics at a violation. The summary is the same for each run of a seed.
 pub(crate) fn run(seed: u64, rewinds: bool) -> String {
