@@ -87,18 +87,20 @@ for pod in writer client; do eventually 240 "the $pod pod runs" pod_is_ready "$N
 start_lines writer
 pool=$(csi_pools | jq -r '.items[0].status.endpoint')
 target=$(kubectl -n "$SPACE" get cstorvolume "$(volume_of data)" -o 'jsonpath={.spec.targetIP}'):7777
-check "the control plane's credentials are copied" copy_credentials ballast-tls-control control
-check "so are a pool's" copy_credentials ballast-tls-pool pool
-check "and a target's" copy_credentials "$(volume_of other)-target-tls" target
 
 for server in pool target; do
   expect "a $server serves health checks to anyone" $OK status_of anonymous $server grpc.health.v1.Health/Check
 done
 check "all $(methods | wc -l) RPCs refuse a pod without credentials" refused_everywhere_but anonymous $UNAUTHENTICATED '^$'
+# The certificates are short-lived, so each is copied just before its use.
+check "a target's credentials are copied" copy_credentials "$(volume_of other)-target-tls" target
 check "a target may only open volumes" refused_everywhere_but target $PERMISSION_DENIED 'Replica/Volume$'
+check "a pool's are copied" copy_credentials ballast-tls-pool pool
 check "a pool may only replicate" refused_everywhere_but pool $PERMISSION_DENIED '(Rebuild|Integrity|Copies|Points)/|Replica/(Peer|ReadCopy|InstallSnapshot)$'
+check "the control plane's are copied" copy_credentials ballast-tls-control control
 check "the control plane may not read or write data" refused_everywhere_but control $PERMISSION_DENIED '\.(Pool|Target)[A-Za-z]*/'
 expect "the control plane is served" $OK status_of control pool ballast.control.v1.PoolControl/Status
+check "the target's are copied again" copy_credentials "$(volume_of other)-target-tls" target
 expect "a target may ask about its volume" $OK status_of target pool ballast.replica.v1.Replica/Owner "0a10$(volume_id other)"
 expect "but not about another" $PERMISSION_DENIED status_of target pool ballast.replica.v1.Replica/Owner "0a10$(volume_id data)"
 expect "nor open it" $PERMISSION_DENIED status_of target pool ballast.replica.v1.Replica/Volume "12120a10$(volume_id data)"
