@@ -86,7 +86,7 @@ const UNDONE_FIXES: [(Planted, u64); 6] = [
 ];
 const DESTROYED: &str = "the last good copy was destroyed";
 /// Tried first, to save time. A change to the scenario gives these seeds other runs.
-const LIKELY_CATCHES: [u64; 5] = [2, 6, 7, 27, 36];
+const LIKELY_CATCHES: [u64; 6] = [2, 18, 19, 27, 57, 96];
 
 fn main() -> ExitCode {
     match (number("SIM_SEED"), env::var(CHILD)) {

@@ -18,7 +18,8 @@ pub(crate) struct DroppedLeader;
 
 /// Runs the drill that aims at the [`RarePath`] of this name. Panics at a violation, and returns whether it got there.
 pub(crate) fn aim_at(seed: u64, name: &str) -> bool {
-    let drills: [(_, fn(&mut World, usize)); 2] = [
+    type Drill = fn(&mut World, usize);
+    let drills: [(_, Drill); 2] = [
         (RarePath::SentDamagedEntry, drills::damage_uncommitted_entries),
         (RarePath::StreamOutlivedPurge, drills::revert_behind_a_stalled_stream),
     ];
