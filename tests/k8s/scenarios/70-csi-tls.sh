@@ -51,11 +51,12 @@ status_of() { # anonymous|credentials pool|target method [message in hex]
     options=(--http2 --cacert "/tmp/$1-ca.crt" --cert "/tmp/$1-tls.crt" --key "/tmp/$1-tls.key"
       --connect-to "::$address" "https://$2.ballast.internal/$3")
   fi
-  # curl can miss a response that arrives before it has sent the whole request.
+  # curl can miss a response or a TLS alert that arrives before it has sent the whole request.
+  : >"$SCRATCH/response"
   for _ in {1..20}; do
     printf '00%08x%s' $((${#message} / 2)) "$message" | busybox xxd -r -p |
       k exec -i client -- chroot /node curl --silent --max-time 10 --verbose --header content-type:application/grpc \
-        --header te:trailers --data-binary @- "${options[@]}" >"$SCRATCH/response" 2>&1 || true
+        --header te:trailers --data-binary @- "${options[@]}" >>"$SCRATCH/response" 2>&1 || true
     if sed -n 's/^.*grpc-status: \([0-9]*\).*/\1/p' "$SCRATCH/response" | grep -m 1 .; then return; fi
   done
   return 1
