@@ -58,7 +58,7 @@ impl Subject {
     }
 }
 
-/// The life of a controller, which only moves forward. After a reset, a host connects anew.
+/// The life of a controller, which only moves forward. After a reset, a host creates a new one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Phase {
     New,
