@@ -11,6 +11,7 @@ prints() { [ "$($1)" = "$2" ]; }                            # function text
 
 eventually() {
   for _ in $(seq 300); do "$@" && return 0; sleep 0.2; done
+  ps -eo pid,ni,time,stat,wchan:24,comm --sort=-time | head -n 12
   fail "timed out: $*"
 }
 
@@ -126,12 +127,18 @@ load() {
     mount "$(disk)" /run/mnt && files $seed --verify_only && umount /run/mnt
 }
 
+has_written() {
+  [ ! -s /run/verdict ] || { cat /run/load.log /run/fio.log; fail "the load has ended"; }
+  dd if=/run/mnt/check.0.0 bs=1M count=1 iflag=direct status=none | tr -d '\0' | grep -q .
+}
+
 start_load() {
   must mkfs.ext4 -q -F "$(disk)"
   must mount "$(disk)" /run/mnt
+  files 0 --create_only=1 || { cat /run/fio.log; fail "fio cannot create its file"; }
   mkfifo /run/ask /run/pause
   { load; echo $? > /run/verdict; } > /run/load.log 2>&1 &
-  eventually test -s /run/mnt/check.0.0
+  eventually has_written
 }
 
 # In seconds, since the last call. It returns only once a write has completed.

@@ -16,6 +16,8 @@
 #include <unistd.h>
 
 #define BLOCK 4096
+/* A guest has one processor. Back-to-back writes would keep its high-priority I/O workers ahead of all other programs. */
+#define REST_MICROSECONDS 5000
 
 static double now(void)
 {
@@ -49,5 +51,6 @@ int main(int argc, char **argv)
             fflush(stdout);
             longest = 0;
         }
+        usleep(REST_MICROSECONDS);
     }
 }
