@@ -123,6 +123,9 @@ if command -v helm >/dev/null; then
   ok "it can be added to reused values" same_without_csi_values $storage
   ok "it needs TLS" refused "needs mutual TLS" helm template demo $CHART $storage --set tls.enabled=false
   ok "it must be a subnet" refused subnet helm template demo $CHART --set storageNetwork.subnet=192.168.10.1
+  for subnet in fd00:::/64 fd00::1::/64 fd00:1:/64 fd00:1:2/64; do
+    ok "$subnet is not one" refused subnet helm template demo $CHART --set storageNetwork.subnet=$subnet
+  done
   ok "the pools' policy has one rule for their port" pool_port_rules 1
   ok "and one for the nodes with a storage network" pool_port_rules 2 $storage
   ok "without pod failover the operator may not delete pods" omits demo-pod-failover --set podFailover.enabled=false
