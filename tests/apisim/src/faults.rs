@@ -163,7 +163,7 @@ impl Fault {
         self
     }
 
-    /// Simulates a client crash: neither this request nor any later one reaches the server.
+    /// Simulates a client crash: no later request reaches the server, nor does this one unless [`Self::applied`].
     #[must_use]
     pub fn freeze(mut self) -> Self {
         self.effect.outcome = Outcome::Freeze;

@@ -91,7 +91,7 @@ async fn handle(
         }
         effect.unwrap_or(Effect { outcome: Outcome::Normal, applied: true, delay: Duration::ZERO })
     });
-    if effect.outcome == Outcome::Freeze {
+    if effect.outcome == Outcome::Freeze && !effect.applied {
         std::future::pending::<()>().await;
     }
     if !effect.delay.is_zero() {
@@ -125,6 +125,7 @@ async fn handle(
         executed
     });
     match (effect.outcome, reply) {
+        (Outcome::Freeze, _) => std::future::pending().await,
         (Outcome::Status(code), _) => Ok(json_response(code, &ApiError::injected(code).status())),
         (Outcome::Normal, Some(Ok(Reply::Json(code, value)))) => Ok(json_response(code, &value)),
         (Outcome::Normal, Some(Ok(Reply::Watch(watch)))) => Ok(watch_response(shared, *watch)),

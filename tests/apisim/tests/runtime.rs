@@ -188,6 +188,17 @@ async fn faults_affect_only_the_selected_requests() {
     assert_eq!(sim.requests("dying"), 2);
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_client_can_crash_after_its_write_took_effect() {
+    let sim = ApiSim::default();
+    let maps: Api<ConfigMap> = Api::namespaced(sim.client("dying"), "default");
+    sim.fault(Fault::nth(1).freeze().applied());
+    for (name, exists) in [("last", true), ("later", false)] {
+        assert!(tokio::time::timeout(MINUTE, maps.create(&PostParams::default(), &map(name))).await.is_err());
+        assert_eq!(sim.get::<ConfigMap>("default", name).is_some(), exists);
+    }
+}
+
 /// A controller that makes two writes for each new config map: it creates a copy, then annotates the original.
 fn copier(connection: &Connection) -> tokio::task::JoinHandle<()> {
     let client = connection.client();
