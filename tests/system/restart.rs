@@ -8,7 +8,8 @@ use anyhow::{Context as _, Result, ensure};
 use ballast_test_support::Rng;
 use ballast_tests::cluster::{Cluster, Options, iqn};
 use ballast_tests::initiator;
-use ballast_tests::process::{self, PATIENCE};
+use ballast_tests::load::{CheckedLoad, LoadOptions};
+use ballast_tests::process::{self, PATIENCE, Signal};
 use ballast_tests::runner::{self, Outcome, TestResult};
 use ballast_tests::status::Volume;
 use ballast_tests::{skip_if, tools};
@@ -18,6 +19,7 @@ const MIB: usize = 1 << 20;
 fn main() -> ExitCode {
     runner::main(&[
         ("data_survives_a_clean_stop", data_survives_a_clean_stop),
+        ("a_load_survives_requests_to_log_out", a_load_survives_requests_to_log_out),
         ("a_lost_registry_is_rebuilt", a_lost_registry_is_rebuilt),
         ("a_second_up_is_refused", a_second_up_is_refused),
         ("volumes_come_and_go", volumes_come_and_go),
@@ -48,6 +50,26 @@ fn data_survives_a_clean_stop() -> TestResult {
         cluster.up()?;
         initiator::expect_same(&file, &cluster.url("kept"), cluster.scratch())?;
     }
+    Ok(Outcome::Passed)
+}
+
+/// A target without a successor asks for a logout when it stops. The load has commands in flight at that time.
+fn a_load_survives_requests_to_log_out() -> TestResult {
+    skip_if!(tools::missing_for_own());
+    let mut cluster = Cluster::start(Options::with_volumes(&[("v", "16Mi")]))?;
+    let mut load = CheckedLoad::start(&LoadOptions::new(cluster.url("v"), 1, 8 << 20, cluster.scratch()))?;
+    for _ in 0..3 {
+        load.wait_progress(200, PATIENCE)?;
+        let pid = cluster.status()?.pid("target").context("the target does not run")?;
+        process::signal(pid, Signal::TERM);
+        cluster.wait_replaced("target", pid)?;
+    }
+    load.pause()?;
+    load.verify_all()?;
+    let report = load.finish()?;
+    report.expect_clean()?;
+    ensure!(report.reissued > 0, "no logout interrupted a command: {report:?}");
+    cluster.stop()?;
     Ok(Outcome::Passed)
 }
 

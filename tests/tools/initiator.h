@@ -71,7 +71,7 @@ struct initiator {
 	int lun;
 	uint32_t isid;
 	bool lost, connecting, tearing_down;
-	uint32_t outstanding;
+	struct io *outstanding; /* a list, oldest first */
 	uint64_t try_at, deadline, last_answer, last_ping;
 };
 

@@ -21,6 +21,23 @@ static void note_error(struct initiator *s, const char *what)
 	snprintf(s->last_error, sizeof s->last_error, "%s: %s", what, s->iscsi ? iscsi_get_error(s->iscsi) : "no session");
 }
 
+/* The link that points to `io`; with NULL, the end of the list. */
+static struct io **link_to(struct initiator *s, struct io *io)
+{
+	struct io **link = &s->outstanding;
+
+	while (*link != io)
+		link = &(*link)->next;
+	return link;
+}
+
+static void release(struct io *io)
+{
+	*link_to(io->via, io) = io->next;
+	scsi_free_scsi_task(io->task);
+	io->task = NULL;
+}
+
 static void disconnect(struct initiator *s)
 {
 	struct iscsi_context *old = s->iscsi;
@@ -32,6 +49,11 @@ static void disconnect(struct initiator *s)
 	s->iscsi = NULL;
 	if (old)
 		iscsi_destroy_context(old); /* ends every command still waiting with SCSI_STATUS_CANCELLED */
+	/* After a logout, libiscsi drops those commands without a callback. */
+	for (struct io *io; (io = s->outstanding);) {
+		release(io);
+		io->done(io, IO_LOST);
+	}
 	s->tearing_down = false;
 }
 
@@ -185,8 +207,7 @@ static void on_io(struct iscsi_context *iscsi, int status, void *data, void *pri
 		s->last_answer = now_ns();
 		if (is_unit_attention(task, status)) {
 			s->unit_attentions++;
-			s->outstanding--;
-			scsi_free_scsi_task(task);
+			release(io);
 			initiator_submit(s, io);
 			return;
 		}
@@ -197,9 +218,7 @@ static void on_io(struct iscsi_context *iscsi, int status, void *data, void *pri
 				 task->residual, iscsi_get_error(iscsi));
 		}
 	}
-	s->outstanding--;
-	io->task = NULL;
-	scsi_free_scsi_task(task);
+	release(io);
 	io->done(io, result);
 }
 
@@ -208,8 +227,10 @@ static void submit(struct initiator *s, struct io *io)
 	uint32_t bytes = io->sectors * SECTOR;
 	struct unmap_list range = { .lba = io->lba, .num = io->sectors };
 
-	if (!s->outstanding++)
+	if (!s->outstanding)
 		s->last_answer = now_ns();
+	io->next = NULL;
+	*link_to(s, NULL) = io;
 	if (io->kind == IO_UNMAP) {
 		io->task = iscsi_unmap_task(s->iscsi, s->lun, 0, 0, &range, 1, on_io, io);
 		if (io->task)
