@@ -339,6 +339,18 @@ fn commands_show_how_to_attach_an_nvme_volume() {
     assert!(now["nvme_portals"][0] == portal.as_str() && now["volumes"][0]["protocol"] == "nvme", "{now}");
 }
 
+#[test]
+fn a_change_of_protocol_returns_once_a_target_has_the_volume() {
+    let temp = tempfile::tempdir().unwrap();
+    let [portal, standby, nvme, nvme_standby] = std::array::from_fn(|_| free_address());
+    let line = format!("--pools 1 --standby {standby} --nvme-portal {nvme} --nvme-standby {nvme_standby}");
+    let _up = up(temp.path(), &portal, &Vec::from_iter(line.split(' ')));
+    wait_healthy(temp.path());
+    let (success, printed) = run(temp.path(), &["volume", "set", "demo", "--protocol", "nvme"]);
+    assert!(success, "{printed}");
+    assert_ne!(status(temp.path())["volumes"][0]["target_state"], "standby");
+}
+
 /// The arguments of each example in one section of the help's examples.
 fn examples(section: &str) -> Vec<&'static str> {
     let (_, rest) = include_str!("../src/cli/examples.txt").split_once(section).expect("the section exists");

@@ -136,6 +136,10 @@ fn fill(rig: &mut Rig) -> Result<()> {
     rig.run("volume grow filler 1Gi")?;
     rig.run("volume set filler --protocol iscsi")?;
     rig.holders()?;
+    // A standby asks initiators to retry until it has found the owner, and qemu-img never does.
+    let mut open = Command::new("qemu-img");
+    open.args(["info", "-f", "raw"]).arg(rig.cluster.url("filler"));
+    ensure!(process::wait_until(TIMEOUT, || process::run(&mut open, TIMEOUT).is_ok()), "the filler accepts no login");
     let mut write = Command::new("qemu-img");
     write.args("bench -f raw -w -d 2 -s 1M -c 1024 --pattern 0".split(' ')).arg(rig.cluster.url("filler"));
     let output = process::run_any(&mut write, 5 * TIMEOUT)?;

@@ -1,5 +1,7 @@
 //! Tells the user how hosts reach a volume that a command has created or changed.
 
+use std::time::{Duration, Instant};
+
 use anyhow::anyhow;
 use ballast_api::Frontend;
 use ballast_local::datadir::DataDir;
@@ -9,6 +11,10 @@ use serde_json::{Value, json};
 
 use crate::output::{Format, nvme};
 
+/// Two targets need a few seconds to decide which of them serves a volume.
+const TAKEOVER_TIMEOUT: Duration = Duration::from_secs(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
 pub(super) struct Access {
     name: VolumeName,
     pub(super) protocol: Frontend,
@@ -17,12 +23,21 @@ pub(super) struct Access {
 }
 
 impl Access {
+    /// Waits for a pending takeover, so that a host can connect as soon as the command returns.
     pub(super) async fn of(dir: &DataDir, name: &VolumeName) -> anyhow::Result<Self> {
         let failed = |error: ProtocolError| {
             anyhow!("the command succeeded, but the status of volume {name} is unknown: {error}")
         };
-        let mut status = detailed_status(dir).await.map_err(failed)?;
-        status.report.volumes.retain(|volume| volume.name == name.as_str());
+        let deadline = Instant::now() + TAKEOVER_TIMEOUT;
+        let status = loop {
+            let mut status = detailed_status(dir).await.map_err(failed)?;
+            status.report.volumes.retain(|volume| volume.name == name.as_str());
+            let is_vacant = status.report.volumes.iter().any(|volume| volume.target_state == "standby");
+            if !is_vacant || Instant::now() >= deadline {
+                break status;
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        };
         let protocol = status.report.volumes.first().map(|volume| Frontend::of_name(&volume.iqn)).unwrap_or_default();
         Ok(Self {
             name: name.clone(),
