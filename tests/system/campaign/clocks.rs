@@ -6,7 +6,8 @@ use std::path::Path;
 use std::process::Command;
 
 use anyhow::Result;
-use ballast_tests::tools;
+
+use crate::preload::preload;
 
 /// In seconds: less and more than a rewind window, in both directions.
 pub(crate) const ERRORS: [i64; 6] = [-86_400, -300, -4, 4, 300, 86_400];
@@ -20,7 +21,7 @@ impl Clocks {
         let path = directory.join("clocks");
         let clocks = Self(File::create(&path)?);
         clocks.set_all(0);
-        up.env("LD_PRELOAD", tools::own_library("skewedclock")?).env("SKEWEDCLOCK_FILE", path);
+        preload(up, "skewedclock")?.env("SKEWEDCLOCK_FILE", path);
         Ok(clocks)
     }
 

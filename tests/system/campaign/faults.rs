@@ -35,6 +35,12 @@ pub(crate) enum Fault {
     /// The pool receives from other pools, but nothing that it sends arrives.
     OneWay(usize),
     ResetConnections,
+    /// The storage network drops everything.
+    CutStorage,
+    /// No pool reaches this one's address on the storage network.
+    CutStorageTo(usize),
+    /// Only the storage network works.
+    CutPrimary,
     ReadErrors {
         pool: usize,
         every: u64,
@@ -45,9 +51,9 @@ pub(crate) enum Fault {
 
 impl Fault {
     /// `pools` lists a pool once for each chance that it has.
-    pub(crate) fn choose(pools: &[usize], random: &mut Rng) -> Self {
+    pub(crate) fn choose(pools: &[usize], has_storage: bool, random: &mut Rng) -> Self {
         let pool = *random.pick(pools);
-        match random.below(21) {
+        match random.below(if has_storage { 27 } else { 21 }) {
             0 | 1 => Self::PowerLoss(pool),
             2 => Self::PowerLossEverywhere,
             3 => Self::Kill(pool),
@@ -61,7 +67,8 @@ impl Fault {
             14 => Self::ResetConnections,
             15 | 16 => Self::Handover,
             17 | 18 => Self::InterruptedHandover { kills_successor: random.percent(50) },
-            _ => Self::Rot,
+            19 | 20 => Self::Rot,
+            _ => *random.pick(&[Self::CutStorage, Self::CutStorageTo(pool), Self::CutPrimary]),
         }
     }
 }
@@ -111,8 +118,18 @@ impl<'a> Injector<'a> {
             Fault::Slow(pool) => self.disks[pool].media().flush_delay = Duration::from_millis(200 + random.below(1800)),
             Fault::SlowEverywhere => all.for_each(|pool| self.inject(Fault::Slow(pool), random)),
             Fault::ReadErrors { pool, every } => self.disks[pool].media().unreadable = Some(every),
-            Fault::Partition(pool) => self.network.stall(all.flat_map(|other| [(pool, other), (other, pool)])),
-            Fault::OneWay(pool) => self.network.stall(all.map(|other| (pool, other))),
+            Fault::Partition(pool) => {
+                self.inject(Fault::OneWay(pool), random);
+                self.network.stall(all.map(|other| (other, pool)));
+            }
+            Fault::OneWay(pool) => {
+                // The storage network's relays cannot tell the senders apart.
+                self.inject(Fault::CutStorage, random);
+                self.network.stall(all.map(|other| (pool, other)));
+            }
+            Fault::CutStorage => self.network.stall_storage(all),
+            Fault::CutStorageTo(pool) => self.network.stall_storage([pool]),
+            Fault::CutPrimary => self.network.stall(all.clone().flat_map(|from| all.clone().map(move |to| (from, to)))),
             Fault::ResetConnections => self.network.reset(),
             Fault::Rot => {}
         }

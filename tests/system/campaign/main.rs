@@ -6,7 +6,7 @@
 //!
 //! `CAMPAIGN_SECONDS` (120) sets the duration, and `CAMPAIGN_SEED` the order. `CAMPAIGN_ONLY` selects the
 //! operations whose name contains it. The seed also chooses the first protocol, and one operation changes it;
-//! `CAMPAIGN_PROTOCOL` fixes it instead. `CAMPAIGN_STANDBY=0` runs a single target.
+//! `CAMPAIGN_PROTOCOL` fixes it instead. `CAMPAIGN_STANDBY=0` runs a single target. Even seeds add a storage network.
 
 mod clocks;
 mod coverage;
@@ -15,6 +15,7 @@ mod faults;
 mod fuse;
 mod network;
 mod operations;
+mod preload;
 mod rig;
 mod undo;
 
@@ -61,7 +62,7 @@ fn commands_during_faults_lose_no_block() -> TestResult {
     let protocol = fixed.unwrap_or(seeded);
     let has_standby = env::var("CAMPAIGN_STANDBY").unwrap_or_default() != "0";
     println!("campaign: {}, starting over {protocol}", campaign.settings());
-    let mut rig = Rig::start(campaign.seed(), protocol, has_standby)?;
+    let mut rig = Rig::start(campaign.seed(), protocol, has_standby, campaign.seed().is_multiple_of(2))?;
     let (mut round, mut left) = (0, Vec::<(&str, _)>::new());
     let only = env::var("CAMPAIGN_ONLY").unwrap_or_default();
     while !campaign.is_out_of_time() {

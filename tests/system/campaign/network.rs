@@ -4,10 +4,11 @@ use std::collections::BTreeSet;
 use std::io;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use ballast_api::control::{Empty, Peer, PeerTable};
 use ballast_rpc::Endpoint;
 use ballast_rpc::control::{self, CHANGE_TIMEOUT};
@@ -17,14 +18,20 @@ use tokio::net::{TcpListener, TcpStream, UnixStream};
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::{Notify, watch};
 
+use crate::preload::preload;
+
 /// The numbers of the sending and the receiving pool.
 type Direction = (usize, usize);
+
+/// Stands for the pool that connects over the storage network, where all peers of a pool use the same address.
+const STORAGE: usize = usize::MAX;
 
 #[derive(Default)]
 struct Links {
     stalled: watch::Sender<BTreeSet<Direction>>,
     reset: Notify,
     bytes: AtomicU64,
+    storage_bytes: AtomicU64,
 }
 
 pub(crate) struct Network {
@@ -33,10 +40,12 @@ pub(crate) struct Network {
     sockets: Vec<PathBuf>,
     /// By the pool that connects, and then by its peer.
     relays: Vec<Vec<SocketAddr>>,
+    /// Each pool's relay on the storage network; empty without one.
+    storage: Vec<SocketAddr>,
 }
 
 impl Network {
-    pub(crate) fn start(data_dir: &Path, pools: usize) -> Result<Self> {
+    pub(crate) fn start(data_dir: &Path, pools: usize, has_storage: bool) -> Result<Self> {
         let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
         let sockets: Vec<_> = (0..pools).map(|pool| data_dir.join(format!("run/pool-{pool}.sock"))).collect();
         let links = Arc::<Links>::default();
@@ -53,7 +62,24 @@ impl Network {
         };
         let relays =
             (0..pools).map(|from| (0..pools).map(|to| listen(from, to)).collect()).collect::<io::Result<_>>()?;
-        Ok(Self { runtime, links, sockets, relays })
+        let on_storage = if has_storage { pools } else { 0 };
+        let storage = (0..on_storage).map(|to| listen(STORAGE, to)).collect::<io::Result<_>>()?;
+        Ok(Self { runtime, links, sockets, relays, storage })
+    }
+
+    pub(crate) fn has_storage(&self) -> bool {
+        !self.storage.is_empty()
+    }
+
+    /// Puts the pools that `up` starts on the storage network, if there is one.
+    pub(crate) fn configure(&self, up: &mut Command) -> Result<()> {
+        if self.has_storage() {
+            preload(up, "storageport")?.env("BALLAST_STORAGE_NETWORK", "127.0.0.0/8");
+        }
+        for (pool, relay) in self.storage.iter().enumerate() {
+            up.env(format!("STORAGEPORT_{pool}"), relay.port().to_string());
+        }
+        Ok(())
     }
 
     /// Points every pool at the relays. The supervisor undoes that when a pool restarts.
@@ -78,6 +104,11 @@ impl Network {
         self.links.stalled.send_modify(|stalled| stalled.extend(directions));
     }
 
+    /// Holds back the connections to these pools on the storage network until [`Self::heal`].
+    pub(crate) fn stall_storage(&self, pools: impl IntoIterator<Item = usize>) {
+        self.stall(pools.into_iter().flat_map(|pool| [(STORAGE, pool), (pool, STORAGE)]));
+    }
+
     pub(crate) fn heal(&self) {
         self.links.stalled.send_modify(BTreeSet::clear);
     }
@@ -87,8 +118,14 @@ impl Network {
         self.links.reset.notify_waiters();
     }
 
-    pub(crate) fn relayed_bytes(&self) -> u64 {
-        self.links.bytes.load(Ordering::Relaxed)
+    /// Fails unless each network has carried traffic.
+    pub(crate) fn check_use(&self) -> Result<()> {
+        let primary = self.links.bytes.load(Ordering::Relaxed);
+        let storage = self.links.storage_bytes.load(Ordering::Relaxed);
+        println!("campaign: relayed {} MiB, and {} MiB on the storage network", primary >> 20, storage >> 20);
+        ensure!(primary > 0, "the pools did not use the relays");
+        ensure!(storage > 0 || !self.has_storage(), "the pools did not use the storage network");
+        Ok(())
     }
 }
 
@@ -111,6 +148,8 @@ impl Links {
         direction: Direction,
     ) -> io::Result<()> {
         let (mut buffer, mut stalled) = (vec![0; 64 << 10], self.stalled.subscribe());
+        let is_storage = direction.0 == STORAGE || direction.1 == STORAGE;
+        let bytes = if is_storage { &self.storage_bytes } else { &self.bytes };
         loop {
             let len = reader.read(&mut buffer).await?;
             _ = stalled.wait_for(|stalled| !stalled.contains(&direction)).await;
@@ -118,7 +157,7 @@ impl Links {
                 return Ok(());
             }
             writer.write_all(&buffer[..len]).await?;
-            self.bytes.fetch_add(len as u64, Ordering::Relaxed);
+            bytes.fetch_add(len as u64, Ordering::Relaxed);
         }
     }
 }

@@ -63,7 +63,7 @@ fn expect_right_data(report: &Report) -> Result<()> {
 }
 
 impl Rig {
-    pub(crate) fn start(seed: u64, protocol: Frontend, has_standby: bool) -> Result<Self> {
+    pub(crate) fn start(seed: u64, protocol: Frontend, has_standby: bool, has_storage: bool) -> Result<Self> {
         // A small cache, so that reads reach the disks.
         let options = Options {
             pools: POOLS.len() as u32,
@@ -80,10 +80,11 @@ impl Rig {
             ..LoadOptions::new(cluster.load_url("v", protocol), seed, SPAN, cluster.scratch())
         };
         let (mounts, disks, snapshots) = Default::default();
-        let network = Network::start(&cluster.data_dir(), POOLS.len())?;
+        let network = Network::start(&cluster.data_dir(), POOLS.len(), has_storage)?;
         let rotting = seed as usize % POOLS.len();
         let mut up = cluster.up_command()?;
         let clocks = Clocks::attach(&mut up, cluster.scratch())?;
+        network.configure(&mut up)?;
         let mut rig = Self {
             load: None,
             options,
@@ -171,7 +172,8 @@ impl Rig {
         self.network.attach()?;
         let holders = self.holders()?;
         let pools = [&holders[..1], &holders[..1], &holders, &Vec::from_iter(0..POOLS.len())].concat();
-        let faults: Vec<_> = (0..2 + random.below(2)).map(|_| Fault::choose(&pools, random)).collect();
+        let faults: Vec<_> =
+            (0..2 + random.below(2)).map(|_| Fault::choose(&pools, self.network.has_storage(), random)).collect();
         println!("campaign: `{line}` with replicas on {holders:?} during {faults:?}");
         if faults.contains(&Fault::Rot) {
             self.rot(random)?;
@@ -313,7 +315,7 @@ impl Rig {
         self.log_out()?;
         std::mem::take(&mut self.snapshots).iter().try_for_each(|snapshot| self.check_snapshot(snapshot))?;
         self.run("volume verify v")?;
-        ensure!(self.network.relayed_bytes() > 0, "the pools did not use the relays");
+        self.network.check_use()?;
         println!("campaign: handovers during faults: {:?}", self.handovers);
         self.handovers.values().try_for_each(Handovers::check)?;
         self.cluster.stop()

@@ -19,9 +19,10 @@ pub(super) async fn run(args: PoolServeArgs) -> anyhow::Result<()> {
     // Install the handlers first, so that a signal during recovery also causes a graceful shutdown.
     let mut signals = StopSignals::new()?;
     let listen = super::listen::endpoint(args.listen.parse()?);
-    let storage = match args.storage_network {
-        Some(subnet) => Some((subnet, storage_port(&listen, subnet)?)),
-        None => None,
+    let storage = match (args.storage_network, args.storage_port) {
+        (Some(subnet), Some(port)) => Some((subnet, port.get())),
+        (Some(subnet), None) => Some((subnet, storage_port(&listen, subnet)?)),
+        (None, _) => None,
     };
     let export = super::exporter::pool(args.metrics, &args.name);
     let started = Box::new(move |members: Weak<Members>| {
