@@ -79,7 +79,7 @@ impl Host {
 }
 
 impl Drop for Host {
-    /// The guest ends with its dmesg, which a failed test prints as part of the console.
+    /// The guest ends with its dmesg and processes, which a failed test prints as part of the console.
     fn drop(&mut self) {
         if fs::write(self.directory.join("end"), "").is_ok() {
             _ = self.guest.wait_line("GUEST-END ", PATIENCE);

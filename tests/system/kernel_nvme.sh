@@ -11,7 +11,6 @@ prints() { [ "$($1)" = "$2" ]; }                            # function text
 
 eventually() {
   for _ in $(seq 300); do "$@" && return 0; sleep 0.2; done
-  ps -eo pid,ni,time,stat,wchan:24,comm --sort=-time | head -n 12
   fail "timed out: $*"
 }
 
@@ -230,4 +229,9 @@ for module in common core fabrics tcp; do must insmod "$NVME_MODULES/nvme-$modul
 answer_the_test &
 # Beside the test's calls, so that it also works if one of them hangs.
 until [ -e "$HERE/end" ]; do sleep 0.5; done
-dmesg | tail -n 55
+dmesg | tail -n 20
+tail -n 4 /run/answer /run/load.log /run/fio.log
+cat /sys/block/nvme*/stat
+ls -l /run/mnt
+ps -L --deselect --ppid 2 -o pid,etime,time,stat,comm
+for pid in $(pidof fio); do cat "/proc/$pid"/task/*/syscall; done

@@ -16,7 +16,7 @@
 #include <unistd.h>
 
 #define BLOCK 4096
-/* A guest has one processor. Back-to-back writes would keep its high-priority I/O workers ahead of all other programs. */
+/* Leaves the guest's only processor to the load. Each reported pause includes it. */
 #define REST_MICROSECONDS 5000
 
 static double now(void)
