@@ -225,7 +225,8 @@ pub(crate) struct PoolServeArgs {
     pub(crate) storage_network: Option<ballast_rpc::Subnet>,
     /// The port that peers use on the storage network, if a proxy forwards it to --listen
     #[arg(long, env = "BALLAST_STORAGE_PROXY", value_name = "PORT", requires = "storage_network", hide = true)]
-    pub(crate) storage_port: Option<std::num::NonZeroU16>,
+    #[arg(value_parser = clap::value_parser!(u16).range(1..))]
+    pub(crate) storage_port: Option<u16>,
     /// Cache for recent writes and small reads; 0 disables it [default: 1/8 of memory]
     #[arg(long, value_name = "SIZE", value_parser = values::size_or_zero)]
     pub(crate) cache: Option<u64>,

@@ -20,7 +20,7 @@ pub(super) async fn run(args: PoolServeArgs) -> anyhow::Result<()> {
     let mut signals = StopSignals::new()?;
     let listen = super::listen::endpoint(args.listen.parse()?);
     let storage = match (args.storage_network, args.storage_port) {
-        (Some(subnet), Some(port)) => Some((subnet, port.get())),
+        (Some(subnet), Some(port)) => Some((subnet, port)),
         (Some(subnet), None) => Some((subnet, storage_port(&listen, subnet)?)),
         (None, _) => None,
     };
