@@ -22,6 +22,7 @@ pub mod receipt;
 pub mod rewind;
 mod role;
 pub mod size;
+pub mod standby;
 mod units;
 
 pub use cause::Cause;

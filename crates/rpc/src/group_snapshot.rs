@@ -10,6 +10,7 @@
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use ballast_api::control::pool_control_client::PoolControlClient;
+use ballast_api::control::standby_snapshots_client::StandbySnapshotsClient;
 use ballast_api::control::{PauseRequest, TakePausedRequest};
 use ballast_api::rewind::{MAX_GROUP_MEMBERS, MAX_PAUSE_MS};
 use ballast_api::{SnapshotId, VolumeId};
@@ -24,6 +25,28 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// A later response could not be used, because the first pauses would have lapsed.
 const PAUSE_TIMEOUT: Duration = Duration::from_millis(MAX_PAUSE_MS as u64);
 const TAKE_TIMEOUT: Duration = Duration::from_secs(25);
+
+/// Internal snapshots have their own service, which a target's certificate may call.
+#[derive(Clone)]
+enum Client {
+    Control(PoolControlClient<Channel>),
+    Standby(StandbySnapshotsClient<Channel>),
+}
+
+macro_rules! forward {
+    ($($call:ident($request:ty)),*) => {
+        impl Client {$(
+            async fn $call(&mut self, request: $request) -> Result<(), Status> {
+                match self {
+                    Self::Control(client) => client.$call(request).await.map(drop),
+                    Self::Standby(client) => client.$call(request).await.map(drop),
+                }
+            }
+        )*}
+    };
+}
+
+forward!(pause_writes(PauseRequest), resume_writes(PauseRequest), take_paused(TakePausedRequest));
 
 /// One volume of a group.
 #[derive(Clone, Debug)]
@@ -56,12 +79,16 @@ impl Member {
         result.map_err(|status| Error::Member { volume: self.volume, status: Box::new(status) })
     }
 
-    async fn connect(&self) -> Result<PoolControlClient<Channel>, Error> {
+    async fn connect(&self) -> Result<Client, Error> {
         let connect = async {
             let channel = self.leader.connect_to(Role::Pool).await;
             channel.map_err(|error| Status::unavailable(format!("cannot connect to {}: {error}", self.leader)))
         };
-        let mut client = PoolControlClient::new(self.call(CONNECT_TIMEOUT, connect).await?);
+        let channel = self.call(CONNECT_TIMEOUT, connect).await?;
+        let mut client = match ballast_api::standby::is_internal(&self.name) {
+            true => Client::Standby(StandbySnapshotsClient::new(channel)),
+            false => Client::Control(PoolControlClient::new(channel)),
+        };
         // This has no effect. It finds a stalled or outdated pool before any volume is paused.
         self.call(CONNECT_TIMEOUT, client.resume_writes(self.pause_request())).await?;
         Ok(client)
@@ -111,5 +138,5 @@ pub async fn take(members: &[Member]) -> Result<u64, Error> {
         member.call(TAKE_TIMEOUT, client.take_paused(request)).await
     });
     // Every call must be sent, because it also resumes its volume.
-    join_all(takes).await.into_iter().try_for_each(|result| result.map(drop)).map(|()| taken_ms)
+    join_all(takes).await.into_iter().collect::<Result<(), _>>().map(|()| taken_ms)
 }

@@ -21,7 +21,7 @@ pub const RESTORING: &str = "openebs.io/restoring";
 /// The names of Kubernetes objects.
 pub(super) const OBJECT_NAME: &str = "^[a-z0-9]([-.a-z0-9]*[a-z0-9])?$";
 
-/// An S3 bucket that holds backups. Only locations in Ballast's namespace are used.
+/// An S3 bucket or a PVC that holds backups. Only locations in Ballast's namespace are used.
 #[derive(CustomResource, Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[kube(group = "openebs.io", version = "v1alpha1", kind = "VolumeBackupLocation", plural = "volumebackuplocations")]
 #[kube(namespaced, status = "VolumeBackupLocationStatus")]
@@ -32,8 +32,8 @@ pub(super) const OBJECT_NAME: &str = "^[a-z0-9]([-.a-z0-9]*[a-z0-9])?$";
 #[kube(validation = Rule::new("self.spec.url == oldSelf.spec.url").message("spec.url is immutable"))]
 #[serde(rename_all = "camelCase")]
 pub struct VolumeBackupLocationSpec {
-    /// `s3://BUCKET` or `s3://BUCKET/PREFIX`. The bucket must exist.
-    #[schemars(length(max = 1024), regex(pattern = "^s3://"))]
+    /// `s3://BUCKET[/PREFIX]`, or `pvc://CLAIM[/DIRECTORY]` for a PVC in Ballast's namespace. Either must exist.
+    #[schemars(length(max = 1024), regex(pattern = "^(s3|pvc)://"))]
     pub url: String,
     /// URL of the S3 server. The default is Amazon S3.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -42,7 +42,9 @@ pub struct VolumeBackupLocationSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub region: Option<String>,
     /// A Secret in Ballast's namespace with the keys `AWS_ACCESS_KEY_ID` and `AWS_SECRET_ACCESS_KEY`.
-    /// The optional key `passphrase` encrypts the backups, and `ca.crt` verifies the server.
+    /// The optional key `passphrase` encrypts the backups, and `ca.crt` verifies the server. A PVC or a cloud role
+    /// needs no keys, and then the Secret is optional.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
     #[schemars(length(max = 253), regex(pattern = OBJECT_NAME))]
     pub secret_name: String,
     /// The namespaces that may use this location. "*" stands for all.
@@ -144,7 +146,7 @@ pub struct VolumeRestoreSpec {
     /// The PVC to create in this namespace. It must not exist.
     #[schemars(length(max = 253), regex(pattern = OBJECT_NAME))]
     pub claim_name: String,
-    /// Labels of the new PVC.
+    /// Labels of the new PVC, in addition to any that `restoreMetadata` gives it.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub claim_labels: BTreeMap<String, String>,
     /// A StorageClass of Ballast. The default is the class of the PVC that was backed up.

@@ -18,6 +18,7 @@ mod names;
 mod placement;
 mod rewind;
 pub mod typed;
+mod undelete;
 
 use std::collections::BTreeMap;
 
@@ -56,6 +57,8 @@ pub(crate) const MAX_TRIM_INTERVAL_DAYS: u32 = 365;
 pub const REWIND_WINDOW: &str = "RewindWindow";
 /// The setting for the most space that a volume's history takes in each pool.
 pub const REWIND_BUDGET: &str = "RewindBudget";
+/// For how long a CSI volume outlives its PVC.
+pub const KEEP_DELETED: &str = "KeepDeleted";
 /// The setting for the protocol over which nodes attach a CSI volume.
 pub const PROTOCOL: &str = "Protocol";
 

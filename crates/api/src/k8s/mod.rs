@@ -9,6 +9,7 @@
 
 pub mod attachments;
 pub mod backup;
+pub mod backup_source;
 pub mod claim;
 pub mod class;
 pub mod conditions;
@@ -26,6 +27,8 @@ pub mod quantity;
 pub mod records;
 pub mod replica;
 pub mod revert;
+pub mod standby;
+pub mod undelete;
 pub mod volume;
 
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
@@ -34,6 +37,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 pub use backup::{VolumeBackup, VolumeBackupLocation, VolumeRestore, VolumeSchedule};
+pub use backup_source::VolumeBackupSource;
 pub use claim::StoragePoolClaim;
 pub use device::{BlockDevice, BlockDeviceClaim};
 pub use disk::Disk;
@@ -44,6 +48,7 @@ pub use pool_cluster::CStorPoolCluster;
 pub use pool_instance::CStorPoolInstance;
 pub use replica::CStorVolumeReplica;
 pub use revert::VolumeRevert;
+pub use standby::VolumeStandby;
 pub use volume::CStorVolume;
 
 /// API group of all kinds except those of cStor 3.x, which are in cstor.openebs.io/v1.
@@ -70,6 +75,8 @@ pub fn crds() -> Vec<CustomResourceDefinition> {
         backup::extended::crd::<VolumeSchedule, backup::extended::VolumeSchedule>(),
         VolumeRevert::crd(),
         VolumeHistory::crd(),
+        VolumeStandby::crd(),
+        VolumeBackupSource::crd(),
     ]
 }
 
@@ -150,6 +157,8 @@ mod tests {
             ("volumeschedules", "Namespaced"),
             ("volumereverts", "Namespaced"),
             ("volumehistories", "Namespaced"),
+            ("volumestandbys", "Namespaced"),
+            ("volumebackupsources", "Namespaced"),
         ];
         assert_eq!(names, expected.map(|(plural, scope)| (plural.to_owned(), scope.to_owned())));
     }

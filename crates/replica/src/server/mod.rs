@@ -24,5 +24,6 @@ mod scrub;
 mod session;
 mod snapshot_reader;
 mod snapshots;
+mod standby;
 mod status;
 mod succession;

@@ -11,6 +11,7 @@ use std::time::Duration;
 use ballast_api::PoolId;
 use ballast_api::control::pool_control_server::PoolControlServer;
 use ballast_api::control::pool_recovery_server::PoolRecoveryServer;
+use ballast_api::control::standby_snapshots_server::StandbySnapshotsServer;
 use ballast_api::replica::copies_server::CopiesServer;
 use ballast_api::replica::detour_server::DetourServer;
 use ballast_api::replica::integrity_server::IntegrityServer;
@@ -34,6 +35,7 @@ use super::detour::DetourService;
 use super::integrity::IntegrityService;
 use super::rebuild::RebuildService;
 use super::snapshot_reader::{MAX_REQUEST, SnapshotReaderService};
+use super::standby::{self, StandbyService};
 use super::succession::{self, SuccessionService};
 use crate::group::members::Members;
 use crate::transport::directory::Directory;
@@ -111,12 +113,15 @@ pub fn router(
         SnapshotReaderServer::new(SnapshotReaderService(members.clone())).max_decoding_message_size(MAX_REQUEST);
     let succession =
         SuccessionServer::new(SuccessionService(members.clone())).max_decoding_message_size(succession::MAX_REQUEST);
+    let standby =
+        StandbySnapshotsServer::new(StandbyService(members.clone())).max_decoding_message_size(standby::MAX_REQUEST);
     let control = || ControlService::new(name.clone(), members.clone());
     ballast_rpc::server()
         // Each method of these three narrows this further.
         .add_service(InterceptedService::new(succession, only(&[Role::Target])))
         .add_service(InterceptedService::new(data, only(&[Role::Pool, Role::Target])))
         .add_service(InterceptedService::new(snapshots, only(&[Role::Target])))
+        .add_service(InterceptedService::new(standby, only(&[Role::Control, Role::Target])))
         .add_service(InterceptedService::new(rebuild, only(&[Role::Pool])))
         .add_service(IntegrityServer::with_interceptor(IntegrityService(members.clone()), only(&[Role::Pool])))
         .add_service(CopiesServer::with_interceptor(CopiesService(members.clone()), only(&[Role::Pool])))

@@ -55,7 +55,7 @@ macro_rules! wraps {
 wraps!(VolumeBackupLocationSpec, VolumeBackupSpec, VolumeRestoreSpec, VolumeScheduleSpec);
 wraps!(VolumeBackupLocationStatus, VolumeBackupStatus, VolumeRestoreStatus, VolumeScheduleStatus);
 
-/// An S3 bucket that holds backups.
+/// An S3 bucket or a PVC that holds backups.
 #[derive(CustomResource, Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[kube(group = "openebs.io", version = "v1alpha1", kind = "VolumeBackupLocation", plural = "volumebackuplocations")]
 #[kube(namespaced, status = "VolumeBackupLocationStatus")]
@@ -69,9 +69,23 @@ pub struct VolumeBackupLocationSpec {
     /// URL of an HTTP proxy through which the operator and the Jobs reach the server.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub proxy: Option<String>,
+    /// Uses a cloud role instead of keys.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub role: Option<CloudRole>,
     /// Settings of the Jobs that use this location.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub job: Option<JobSettings>,
+}
+
+/// Where temporary keys come from.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+#[non_exhaustive]
+pub struct CloudRole {
+    /// A ServiceAccount in Ballast's namespace that has the role. The Jobs run under it. The operator's own
+    /// ServiceAccount needs the role too.
+    #[schemars(length(max = 253), regex(pattern = super::OBJECT_NAME))]
+    pub service_account_name: String,
 }
 
 /// Settings of backup, restore, verification and purge Jobs.
@@ -104,6 +118,9 @@ pub struct VolumeBackupLocationStatus {
     /// Up to 500 backups in which a verification, restore, purge or later backup has found damage.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub damaged_backups: Vec<String>,
+    /// The namespaces that have backups, sorted; at most 5000.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub backed_up_namespaces: Vec<String>,
 }
 
 /// One backup of a PVC.
@@ -163,6 +180,9 @@ pub struct VolumeRestoreSpec {
     /// Restore what is readable and list the rest in the status, instead of failing at the first damage.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub skip_damaged: Option<bool>,
+    /// Give the PVC the labels, the attributes class and the requested size of the one that was backed up.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub restore_metadata: Option<bool>,
 }
 
 /// The progress and result of a restore.
@@ -201,6 +221,32 @@ pub struct VolumeScheduleSpec {
     /// Makes all PVCs of a run show one instant. With `snapshot`, each run is one VolumeGroupSnapshot.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub group: Option<ScheduledGroup>,
+    /// With `backup`: also uploads the PVCs' changes every few seconds, for a VolumeStandby.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub continuous: Option<Continuous>,
+}
+
+/// Settings of a schedule's continuous backups.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+#[non_exhaustive]
+pub struct Continuous {
+    /// The time between uploads, 1 to 300. The default is 5.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(range(min = 1, max = 300))]
+    pub interval_seconds: Option<i32>,
+}
+
+/// The progress of a schedule's continuous backups.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default, rename_all = "camelCase")]
+#[non_exhaustive]
+pub struct ContinuousStatus {
+    /// The location has all PVCs up to this instant, RFC 3339. It is refreshed about once a minute.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub instant: Option<String>,
+    /// Why uploads are not advancing.
+    pub message: String,
 }
 
 /// Settings of a schedule's group snapshots.
@@ -224,6 +270,9 @@ pub struct VolumeScheduleStatus {
     /// The scheduled time of the last round of verifications, RFC 3339.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub last_verify_time: Option<String>,
+    /// Present with `spec.continuous`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub continuous: Option<ContinuousStatus>,
 }
 
 /// The definition of `Base`, with the fields that `Extended` adds to its spec and status.

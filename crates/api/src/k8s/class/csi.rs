@@ -10,7 +10,7 @@ use ballast_input::{Keys, Warnings, fold, text};
 pub use self::attributes::Attributes;
 use crate::k8s::config::typed::{ENCRYPTION, PERMISSIONS, RESTRICTIONS};
 use crate::k8s::config::{
-    Config, ConfigError, DATA_LOCALITY, DATA_LOCALITY_DELAY, FAILURE_DOMAIN, FAILURE_DOMAIN_REQUIRED,
+    Config, ConfigError, DATA_LOCALITY, DATA_LOCALITY_DELAY, FAILURE_DOMAIN, FAILURE_DOMAIN_REQUIRED, KEEP_DELETED,
     MAX_TRIM_INTERVAL_DAYS, POD_FAILOVER, POD_FAILOVER_DELAY, POOL_SELECTOR, PROTOCOL, REWIND_BUDGET, REWIND_WINDOW,
     SPREAD_CLONES, TRIM_INTERVAL_DAYS,
 };
@@ -26,11 +26,12 @@ const MAX_BYTES: usize = 4096;
 const MAX_REPLICAS: u32 = 5;
 const TRIM_INTERVAL: &str = "trimIntervalDays";
 /// Parameters that are stored as they were written and can change later, and their settings.
-const MUTABLE: [(&str, &str); 4] = [
+const MUTABLE: [(&str, &str); 5] = [
     ("rewindWindow", REWIND_WINDOW),
     ("rewindBudget", REWIND_BUDGET),
     ("dataLocality", DATA_LOCALITY),
     ("dataLocalityDelay", DATA_LOCALITY_DELAY),
+    ("keepDeleted", KEEP_DELETED),
 ];
 /// The prefix of the parameters that the sidecars add or consume.
 pub const RESERVED: &str = "csi.storage.k8s.io/";
@@ -59,6 +60,7 @@ pub const KNOWN: &[&str] = &[
     MUTABLE[1].0,
     MUTABLE[2].0,
     MUTABLE[3].0,
+    MUTABLE[4].0,
 ];
 
 /// The parameters of a CreateVolume or GetCapacity request.
@@ -206,7 +208,7 @@ impl<'a> Unread<'a> {
             let Some(value) = self.text(name) else { continue };
             let config = Config::from_iter([(setting.to_owned(), value.into())]);
             let checked = config.rewind_window().and(config.rewind_budget()).and(config.data_locality_delay());
-            if let Err(ConfigError::Value { problem, .. }) = checked {
+            if let Err(ConfigError::Value { problem, .. }) = checked.and(config.keep_deleted()) {
                 return Err(ParameterError(format!("parameter {name} is {value:?}; {problem}")));
             }
             settings.push((setting, value.to_owned()));

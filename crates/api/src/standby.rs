@@ -1,0 +1,18 @@
+//! What pools and control planes know about standby volumes and continuous backups.
+
+/// Starts the saved target state of a standby volume. It begins with the marker of a restore, so no release serves
+/// or reverts such a volume.
+pub const STATE_MARKER: &[u8] = b"\xa7RESTORE1STANDBY1";
+/// Starts the names of a standby volume's snapshots.
+pub const STANDBY_PREFIX: &str = "standby/";
+/// Starts the names of the snapshots that a continuous backup takes.
+pub const SHIPPING_PREFIX: &str = "shipping/";
+/// The most snapshots with those prefixes in one volume.
+pub const MAX_SNAPSHOTS: usize = 64;
+/// The most points in one `StandbyView`.
+pub const MAX_POINTS: usize = 300;
+
+/// Whether a snapshot belongs to a standby or a continuous backup, and not to a user.
+pub fn is_internal(snapshot_name: &str) -> bool {
+    [STANDBY_PREFIX, SHIPPING_PREFIX].iter().any(|prefix| snapshot_name.starts_with(prefix))
+}
