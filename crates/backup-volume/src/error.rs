@@ -86,6 +86,14 @@ impl Error {
         }
     }
 
+    /// Wraps the error of a repository's operation, or unwraps that of the source or sink that it used.
+    pub fn from_backup(error: ballast_backup::Error) -> Self {
+        match error {
+            ballast_backup::Error::Volume(error) => Self::unbox(error),
+            other => Self::Backup(other),
+        }
+    }
+
     /// Recovers the error of one of this crate's sources or sinks.
     pub(crate) fn unbox(error: VolumeError) -> Self {
         error.downcast().map_or_else(|other| Self::Invalid(other.to_string()), |own| *own)

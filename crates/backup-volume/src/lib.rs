@@ -16,6 +16,6 @@ pub use export::{Destination, ExportError};
 pub use file_sink::FileSink;
 pub use headroom::Headroom;
 pub use image::{Image, ImageError};
-pub use revert::Revert;
+pub use revert::{Overwrite, Revert};
 pub use source::{PoolSource, Selector};
 pub use volume_sink::VolumeSink;

@@ -1,7 +1,7 @@
 //! Sends each call to one of a volume's pools, and fails over to the others.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use ballast_api::snapshot::snapshot_reader_client::SnapshotReaderClient;
@@ -59,7 +59,8 @@ fn is_permanent(status: &Status) -> bool {
 }
 
 pub(crate) struct Replicas {
-    pools: Vec<Pool>,
+    pools: Arc<[Pool]>,
+    retry_for: Duration,
     /// The pool that last succeeded.
     preferred: AtomicUsize,
 }
@@ -70,7 +71,13 @@ impl Replicas {
             return Err(Error::NoReplica("no pool of the volume is known".to_owned()));
         }
         let pools = endpoints.into_iter().map(|endpoint| Pool { endpoint, client: Mutex::default() }).collect();
-        Ok(Self { pools, preferred: AtomicUsize::new(0) })
+        Ok(Self { pools, retry_for: RETRY_FOR, preferred: AtomicUsize::new(0) })
+    }
+
+    /// Shares the connections, and tries each pool only once.
+    pub(crate) fn without_retries(&self) -> Self {
+        let preferred = AtomicUsize::new(self.preferred.load(Ordering::Relaxed));
+        Self { pools: self.pools.clone(), retry_for: Duration::ZERO, preferred }
     }
 
     /// Tries `call` on each pool in turn until one succeeds. It should fail for an invalid response too.
@@ -101,7 +108,7 @@ impl Replicas {
                 }
             }
             let now = Instant::now();
-            if failures.iter().flatten().all(is_permanent) || now >= *deadline.get_or_insert(now + RETRY_FOR) {
+            if failures.iter().flatten().all(is_permanent) || now >= *deadline.get_or_insert(now + self.retry_for) {
                 let reasons = self.pools.iter().zip(failures.iter().flatten());
                 let reasons: Vec<_> =
                     reasons.map(|(pool, status)| format!("{}: {}", pool.endpoint, describe(status))).collect();

@@ -76,6 +76,13 @@ impl PoolSource {
         self
     }
 
+    /// A point of the same volume's rewind history, or a snapshot that follows one. Points may expire at any time,
+    /// so its calls fail as soon as every pool has refused. Only its id and size are described correctly.
+    pub fn point(&self, id: SnapshotId, size: u64) -> Self {
+        let info = SnapshotInfo { snapshot_id: id.to_string(), size, ..self.info.clone() };
+        Self { replicas: self.replicas.without_retries(), volume: self.volume, snapshot: id, info }
+    }
+
     /// Whether this snapshot can be the base of `other`, a snapshot of the same volume.
     pub(crate) async fn precedes(&self, other: &Self) -> Result<bool, Error> {
         let (volume, own, other) = (self.volume, self.snapshot, other.snapshot);

@@ -60,6 +60,9 @@ impl VolumeSink {
             return Err(Error::TooSmall { actual, needed: size });
         }
         let state = volume.load_state().await.map_err(Error::Volume)?;
+        if state.starts_with(ballast_api::standby::STATE_MARKER) {
+            return Err(Error::NotEmpty);
+        }
         if let Some(rest) = state.strip_prefix(INCOMPLETE) {
             let checkpoint =
                 Checkpoint::from_bytes(rest).filter(|at| snapshot.is_some_and(|snapshot| at.is_of(snapshot)));

@@ -25,8 +25,9 @@ pub mod volume;
 pub use digest::Digest;
 pub use error::{Error, Result};
 pub use format::FORMAT_VERSION;
+pub use format::journal::{Increment, JOURNAL_LABEL, Position, Segment, Track};
 pub use name::{BackupName, InvalidName};
-pub use ops::{CreateRequest, Gaps, Reader, RestoreOptions};
+pub use ops::{CreateRequest, Erase, Gaps, Lineage, Reader, RestoreOptions, Runs};
 pub use report::{
     BackupInfo, Created, Damage, Deleted, Incomplete, KnownBackup, Listing, OnProgress, Phase, Progress, RestoreReport,
     Restored, Verification,

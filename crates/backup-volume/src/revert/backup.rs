@@ -32,13 +32,6 @@ impl Sink for Trial<'_> {
     }
 }
 
-fn backup_error(error: ballast_backup::Error) -> Error {
-    match error {
-        ballast_backup::Error::Volume(error) => Error::unbox(error),
-        other => Error::Backup(other),
-    }
-}
-
 /// Reads all that a restore needs. Unlike a verification, it ignores damage to overridden data.
 /// Returns the bytes that a copy would write to `volume`, or 0 without one.
 pub(super) async fn check(
@@ -51,7 +44,7 @@ pub(super) async fn check(
         progress(if step.phase == Phase::Restoring { Progress { phase: Phase::Verifying, ..step } } else { step });
     };
     let trial = Trial { volume, differing_bytes: AtomicU64::new(0) };
-    repository.restore(backup, &trial, &verifying).await.map_err(backup_error)?;
+    repository.restore(backup, &trial, &verifying).await.map_err(Error::from_backup)?;
     Ok(trial.differing_bytes.into_inner())
 }
 
@@ -62,9 +55,15 @@ pub(super) async fn copy(
     progress: OnProgress<'_>,
 ) -> Result<(), Error> {
     // Unmapping comes first, because it may free space for the writes.
+    erase_gaps(writer, repository, backup).await?;
+    repository.restore(backup, &writer, progress).await.map(drop).map_err(Error::from_backup)
+}
+
+/// Unmaps all that a restore does not write.
+pub(super) async fn erase_gaps(writer: Writer<'_>, repository: &Repository, backup: &BackupInfo) -> Result<(), Error> {
     writer.unmap(backup.snapshot.size..writer.0.blocks().bytes()).await?;
-    let mut gaps = repository.gaps(backup).await.map_err(backup_error)?;
-    while let Some(page) = gaps.next_page().await.map_err(backup_error)? {
+    let mut gaps = repository.gaps(backup).await.map_err(Error::from_backup)?;
+    while let Some(page) = gaps.next_page().await.map_err(Error::from_backup)? {
         let mut unmaps = FuturesUnordered::new();
         for gap in page {
             if unmaps.len() == UNMAPS_IN_FLIGHT {
@@ -76,5 +75,5 @@ pub(super) async fn copy(
             result?;
         }
     }
-    repository.restore(backup, &writer, progress).await.map(drop).map_err(backup_error)
+    Ok(())
 }

@@ -6,6 +6,7 @@
 
 mod backup;
 mod marker;
+mod overwrite;
 mod snapshot;
 mod writer;
 
@@ -16,6 +17,7 @@ use ballast_client::{BlockDevice as _, RaftVolume};
 use ballast_rpc::Endpoint;
 
 use self::marker::{Changed, Marker};
+pub use self::overwrite::Overwrite;
 use self::snapshot::Pass;
 use self::writer::{Writer, write_error};
 use crate::error::Error;

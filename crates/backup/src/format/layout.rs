@@ -95,6 +95,18 @@ pub(crate) fn pack(volume: Id, run: Id, number: u32) -> String {
     format!("{DATA}/{volume}/{run}-{number:08}")
 }
 
+pub(crate) fn segments(journal: Id) -> String {
+    format!("journal/{journal}")
+}
+
+pub(crate) fn journal_packs(journal: Id) -> String {
+    format!("journal-data/{journal}")
+}
+
+pub(crate) fn journal_pack(journal: Id, run: Id, number: u32) -> String {
+    format!("{}/{run}-{number:08}", journal_packs(journal))
+}
+
 pub(crate) fn damaged_packs(volume: Id) -> String {
     format!("{DAMAGE}/{volume}")
 }

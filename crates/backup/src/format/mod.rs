@@ -3,6 +3,7 @@
 pub(crate) mod catalog;
 pub(crate) mod codec;
 pub(crate) mod config;
+pub(crate) mod journal;
 pub(crate) mod layout;
 pub(crate) mod pack;
 pub(crate) mod records;

@@ -28,6 +28,14 @@ use crate::volume::{BLOCK, SnapshotInfo, Source};
 /// Batches that are being read, compressed or queued.
 pub(super) const IN_FLIGHT: usize = 8;
 
+/// A new run with the changes since the snapshot `base`, from the offset `from` on.
+#[derive(Clone, Copy)]
+pub(super) struct Upload<'a> {
+    pub(super) run: Id,
+    pub(super) base: Option<&'a str>,
+    pub(super) from: u64,
+}
+
 /// What to call a new backup, and what to store with it.
 #[derive(Clone, Debug)]
 pub struct CreateRequest {
@@ -181,7 +189,8 @@ impl Repository {
         let pending = Pending { backup, base_snapshot_id, kept, from, run: Id::random(), repaired };
         self.put_record(&layout::pending(name), &pending).await?;
 
-        let run = self.upload(packs, source, &pending, &repair_ranges, progress).await?;
+        let upload = Upload { run: pending.run, base: pending.base_snapshot_id.as_deref(), from };
+        let run = self.upload(packs, source, upload, &repair_ranges, progress).await?;
         self.commit(packs, pending, run, runs, skipped).await
     }
 
@@ -237,27 +246,27 @@ impl Repository {
         self.known_damage(packs, manifest).await?.into_values().next().map_or(Ok(()), |damage| Err(damage.into_error()))
     }
 
-    async fn upload(
+    pub(super) async fn upload(
         &self,
         packs: &Packs,
         source: &impl Source,
-        pending: &Pending,
+        upload: Upload<'_>,
         repairs: &[Range<u64>],
         progress: OnProgress<'_>,
     ) -> Result<Run> {
         let total = source.info().size;
         let report =
             |done, transferred_bytes| progress(Progress { phase: Phase::Uploading, done, total, transferred_bytes });
-        report(pending.from.min(total), 0);
-        let mut batches = Batches::new(source, pending.base_snapshot_id.as_deref(), repairs, pending.from);
-        let mut writer = RunWriter::new(packs.clone(), pending.run, self.tuning.pack_bytes);
+        report(upload.from.min(total), 0);
+        let mut batches = Batches::new(source, upload.base, repairs, upload.from);
+        let mut writer = RunWriter::new(packs.clone(), upload.run, self.tuning.pack_bytes);
         let mut reading = FuturesOrdered::new();
         let mut encoded: VecDeque<Encoded> = VecDeque::new();
         loop {
             while reading.len() + encoded.len() < IN_FLIGHT
                 && let Some(batch) = batches.next().await?
             {
-                reading.push_back(read(packs, source, pending, batch));
+                reading.push_back(read(packs, source, upload, batch));
             }
             // Reads are polled while the writer waits, so a slow upload does not time them out.
             tokio::select! {
@@ -282,14 +291,14 @@ fn is_same(one: &SnapshotInfo, other: &SnapshotInfo) -> bool {
     (&one.volume_id, &one.snapshot_id, one.size) == (&other.volume_id, &other.snapshot_id, other.size)
 }
 
-async fn read(packs: &Packs, source: &impl Source, pending: &Pending, batch: Batch) -> Result<Encoded> {
+async fn read(packs: &Packs, source: &impl Source, upload: Upload<'_>, batch: Batch) -> Result<Encoded> {
     let ranges: Vec<_> = batch.data.iter().map(|extent| extent.range(batch.zone)).collect();
     let bytes = if ranges.is_empty() { Bytes::new() } else { source.read(&ranges).await.map_err(Error::Volume)? };
     let expected = count_blocks(&batch.data) * BLOCK;
     if bytes.len() as u64 != expected {
         return Err(Error::Volume(format!("a read returned {} bytes instead of {expected}", bytes.len()).into()));
     }
-    let (codec, run, incremental) = (packs.codec.clone(), pending.run, pending.base_snapshot_id.is_some());
+    let (codec, run, incremental) = (packs.codec.clone(), upload.run, upload.base.is_some());
     blocking(move || batch.encode(&codec, run, &bytes, incremental)).await
 }
 

@@ -43,6 +43,7 @@ impl Repository {
     ///
     /// It also finishes the cleanup of interrupted deletions, even if the name is unknown.
     pub async fn delete(&self, name: &BackupName, progress: OnProgress<'_>) -> Result<Deleted> {
+        self.trim_journal(name).await?;
         let mut deleted = Deleted::default();
         let (mut volumes, mut marked) = (BTreeSet::new(), BTreeSet::new());
         for (path, owner) in self.owners(name).await? {

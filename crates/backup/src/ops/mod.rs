@@ -6,7 +6,9 @@ mod compact;
 mod create;
 mod damage;
 mod delete;
+mod delta;
 mod gaps;
+mod journal;
 pub(crate) mod plan;
 mod reader;
 mod restore;
@@ -15,6 +17,7 @@ mod sweep;
 mod verify;
 
 pub use create::CreateRequest;
+pub use delta::{Erase, Lineage, Runs};
 pub use gaps::Gaps;
 pub use reader::Reader;
 pub use restore::RestoreOptions;

@@ -19,7 +19,7 @@ use crate::run::reader::{Span, Wanted};
 use crate::run::scan::Scan;
 use crate::volume::{Checkpoint, Sink};
 
-const SPANS_IN_FLIGHT: usize = 8;
+pub(super) const SPANS_IN_FLIGHT: usize = 8;
 const WRITES_PER_SPAN: usize = 8;
 const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(2);
 /// The most ranges and the most objects that a report lists.
@@ -111,7 +111,7 @@ struct Restore<'a, S> {
 
 /// The result of one span.
 #[derive(Default)]
-struct Written {
+pub(super) struct Written {
     fetched: u64,
     bytes: u64,
     damage: Option<Damage>,
@@ -225,7 +225,7 @@ impl<'a, S: Sink> Restore<'a, S> {
     }
 }
 
-async fn write_span(packs: &Packs, span: Span, sink: &impl Sink, skip_damaged: bool) -> Result<Written> {
+pub(super) async fn write_span(packs: &Packs, span: Span, sink: &impl Sink, skip_damaged: bool) -> Result<Written> {
     let mut written = Written { fetched: span.byte_len(), ..Written::default() };
     let lose = |written: &mut Written, frames: &[Wanted], error| {
         if !skip_damaged {

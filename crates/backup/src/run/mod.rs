@@ -15,18 +15,24 @@ use crate::format::layout::{self, Id};
 use crate::format::records::{Skipped, is_skipped};
 use crate::store::Store;
 
-/// The packs of one volume.
+/// The packs of one volume or journal.
 #[derive(Clone)]
 pub(crate) struct Packs {
     pub(crate) store: Store,
     pub(crate) codec: Codec,
     pub(crate) volume: Id,
+    /// `volume` is the id of a journal.
+    is_journal: bool,
     skipped: Arc<[Skipped]>,
 }
 
 impl Packs {
     pub(crate) fn new(store: Store, codec: Codec, volume: Id) -> Self {
-        Self { store, codec, volume, skipped: Arc::default() }
+        Self { store, codec, volume, is_journal: false, skipped: Arc::default() }
+    }
+
+    pub(crate) fn of_journal(self) -> Self {
+        Self { is_journal: true, ..self }
     }
 
     /// A view in which runs lack these packs.
@@ -39,6 +45,10 @@ impl Packs {
     }
 
     pub(crate) fn path(&self, run: Id, number: u32) -> String {
-        layout::pack(self.volume, run, number)
+        if self.is_journal {
+            layout::journal_pack(self.volume, run, number)
+        } else {
+            layout::pack(self.volume, run, number)
+        }
     }
 }

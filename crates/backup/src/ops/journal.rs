@@ -1,0 +1,91 @@
+//! Writes, reads and trims journals. Each has one writer, so it needs no lock.
+
+use futures_util::TryStreamExt as _;
+
+use super::create::Upload;
+use crate::error::Result;
+use crate::format::journal::{Increment, JOURNAL_LABEL, Position, Segment};
+use crate::format::layout;
+use crate::format::records::Manifest;
+use crate::name::BackupName;
+use crate::report::BackupInfo;
+use crate::repository::{Repository, Stored};
+use crate::volume::Source;
+
+impl BackupInfo {
+    /// Where a journal continues this backup.
+    pub fn journal(&self) -> Option<Position> {
+        Position::parse(self.labels.get(JOURNAL_LABEL)?)
+    }
+}
+
+impl Repository {
+    /// Uploads the changes from the snapshot `base` to `source`, for the segment at `position`.
+    pub async fn upload_increment(&self, position: Position, base: &str, source: &impl Source) -> Result<Increment> {
+        let packs = self.packs(position.journal).of_journal();
+        let upload = Upload { run: position.new_run(), base: Some(base), from: 0 };
+        let run = self.upload(&packs, source, upload, &[], &|_| {}).await?;
+        Ok(Increment { run, size: source.info().size, seconds: None })
+    }
+
+    /// Commits a segment. After an error it may exist, so a second attempt must lead to the same snapshots.
+    pub async fn append(&self, segment: &Segment) -> Result<()> {
+        self.put_record(&segment.position.path(), segment).await
+    }
+
+    /// `None` if the segment has not been written yet, or has expired.
+    pub async fn segment(&self, position: Position) -> Result<Option<Segment>> {
+        match self.record(&position.path()).await? {
+            Stored::Found(segment) => Ok(Some(segment)),
+            Stored::Damaged(damage) => Err(damage.into_error()),
+            Stored::Absent => Ok(None),
+        }
+    }
+
+    /// The newest segment in the journal of `position`.
+    pub async fn last_segment(&self, position: Position) -> Result<Option<Segment>> {
+        let (mut entries, mut number) = (self.store.list(&layout::segments(position.journal)), 0);
+        while let Some(entry) = entries.try_next().await? {
+            number = number.max(entry.name.parse().unwrap_or(0));
+        }
+        self.segment(Position { number, ..position }).await
+    }
+
+    /// Removes the segments that only this backup leads to. It precedes the backup's deletion, so that a
+    /// repeated deletion finishes it.
+    pub(super) async fn trim_journal(&self, name: &BackupName) -> Result<()> {
+        if !name.as_str().contains(".j") {
+            return Ok(());
+        }
+        let Stored::Found(manifest) = self.record::<Manifest>(&layout::manifest(name)).await? else { return Ok(()) };
+        let Some(position) = manifest.backup.journal() else { return Ok(()) };
+        let (suffix, mut needed_after) = (position.suffix(), u64::MAX);
+        for other in self.names().await? {
+            if other == *name || !other.as_str().ends_with(&suffix) {
+                continue;
+            }
+            match self.record::<Manifest>(&layout::manifest(&other)).await?.map(|it| it.backup.journal()) {
+                Stored::Found(Some(at)) => needed_after = needed_after.min(at.number),
+                Stored::Damaged(_) => return Ok(()),
+                Stored::Found(None) | Stored::Absent => {}
+            }
+        }
+        if needed_after <= position.number {
+            return Ok(());
+        }
+        for folder in [layout::segments(position.journal), layout::journal_packs(position.journal)] {
+            let (mut entries, mut expired) = (self.store.list(&folder), Vec::new());
+            while let Some(entry) = entries.try_next().await? {
+                let of_pack = layout::parse_pack(&entry.name).map(|(run, _)| Position::number_of(run));
+                if of_pack.or(entry.name.parse().ok()).is_some_and(|number| number <= needed_after) {
+                    expired.push(format!("{folder}/{}", entry.name));
+                }
+            }
+            self.store.delete_all(expired).await?;
+            if needed_after == u64::MAX {
+                self.store.remove_temporary_files(&folder).await?;
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,128 @@
+//! Finds the backups of volumes by their names.
+
+use std::collections::BTreeMap;
+
+use ballast_backup::{BackupInfo, BackupName, Repository};
+use futures_util::future::join_all;
+use serde::{Deserialize, Serialize};
+
+use crate::error::{Error, Result};
+use crate::time::is_in_future;
+
+const READS_IN_FLIGHT: usize = 16;
+
+/// Selects the backups of one volume. A backup must meet all conditions.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct Origin {
+    /// What messages call the volume.
+    pub title: String,
+    /// The start of the backups' names. No other manifest is read.
+    pub prefix: String,
+    /// Labels that the backups have.
+    pub labels: BTreeMap<String, String>,
+    /// The name that the backups record for the volume.
+    pub volume_name: Option<String>,
+    /// The volume's UUID. The default is that of the newest backup.
+    pub volume_id: Option<String>,
+}
+
+impl Origin {
+    /// Whether the backup is of any volume that has had this name.
+    fn names(&self, backup: &BackupInfo) -> bool {
+        backup.name.as_str().starts_with(&self.prefix)
+            && backup.content().is_none()
+            && self.labels.iter().all(|(key, value)| backup.labels.get(key) == Some(value))
+            && self.volume_name.as_ref().is_none_or(|name| *name == backup.snapshot.volume_name)
+    }
+}
+
+/// The complete backups with certain prefixes.
+#[derive(Clone, Debug, Default)]
+pub struct Catalog {
+    backups: BTreeMap<BackupName, BackupInfo>,
+    damaged: Vec<BackupName>,
+}
+
+impl FromIterator<BackupInfo> for Catalog {
+    fn from_iter<T: IntoIterator<Item = BackupInfo>>(backups: T) -> Self {
+        Self { backups: backups.into_iter().map(|backup| (backup.name.clone(), backup)).collect(), damaged: Vec::new() }
+    }
+}
+
+impl Catalog {
+    /// Lists the repository, and reads the manifests that are new since the last call.
+    pub async fn refresh(&mut self, repository: &Repository, prefixes: &[String]) -> Result<(), ballast_backup::Error> {
+        let mut names = repository.names().await?;
+        names.retain(|name| prefixes.iter().any(|prefix| name.as_str().starts_with(prefix)));
+        self.backups.retain(|name, _| names.binary_search(name).is_ok());
+        names.retain(|name| !self.backups.contains_key(name));
+        self.damaged.clear();
+        for names in names.chunks(READS_IN_FLIGHT) {
+            let reads: Vec<_> = names.iter().map(|name| repository.describe(name)).collect();
+            for (name, result) in names.iter().zip(join_all(reads).await) {
+                match result {
+                    Ok(backup) => _ = self.backups.insert(name.clone(), backup),
+                    Err(ballast_backup::Error::NotFound(_)) => {}
+                    Err(error) if error.is_damage() => self.damaged.push(name.clone()),
+                    Err(error) => return Err(error),
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// All readable backups, by name.
+    pub fn backups(&self) -> impl Iterator<Item = &BackupInfo> {
+        self.backups.values()
+    }
+
+    /// The backups whose manifests cannot be read. The other methods ignore them.
+    pub fn damaged(&self) -> &[BackupName] {
+        &self.damaged
+    }
+
+    /// Oldest first, whatever their volume's id.
+    pub(crate) fn named(&self, origin: &Origin) -> Vec<&BackupInfo> {
+        let mut named: Vec<_> = self.backups().filter(|backup| origin.names(backup)).collect();
+        named.sort_by_key(|backup| backup.snapshot.taken_ms);
+        named
+    }
+
+    /// The backups of one volume, oldest first, except those dated in the future. There is at least one.
+    fn of(&self, origin: &Origin) -> Result<Vec<&BackupInfo>> {
+        let mut backups = self.named(origin);
+        backups.retain(|backup| origin.volume_id.as_ref().is_none_or(|id| *id == backup.snapshot.volume_id));
+        let oldest = *backups.first().ok_or_else(|| Error::NoBackup(origin.title.clone()))?;
+        backups.retain(|backup| !is_in_future(backup.snapshot.taken_ms));
+        let id = &backups.last().copied().ok_or(Error::Clock(oldest.snapshot.taken_ms))?.snapshot.volume_id;
+        // A site that returns after a failover goes on with backups of its outdated volume.
+        let ids = backups.iter().map(|backup| &backup.snapshot.volume_id);
+        if let Some(rival) = ids.skip_while(|other| *other != id).find(|other| *other != id) {
+            return Err(Error::Ambiguous { name: origin.title.clone(), volumes: [id.clone(), rival.clone()] });
+        }
+        backups.retain(|backup| backup.snapshot.volume_id == *id);
+        Ok(backups)
+    }
+
+    /// For each instant that all volumes have a backup of, those backups. Oldest first, and never empty.
+    pub(crate) fn sets(&self, origins: &[Origin]) -> Result<Vec<Vec<&BackupInfo>>> {
+        let lists = origins.iter().map(|origin| self.of(origin)).collect::<Result<Vec<_>>>()?;
+        let (first, others) = lists.split_first().ok_or(Error::Members)?;
+        let mut sets = Vec::new();
+        for one in first {
+            let is_partner = |other: &&BackupInfo| {
+                other.snapshot.taken_ms == one.snapshot.taken_ms && other.journal() == one.journal()
+            };
+            let partners = others.iter().map(|list| list.iter().copied().find(is_partner));
+            sets.extend([Some(*one)].into_iter().chain(partners).collect::<Option<Vec<_>>>());
+        }
+        if sets.is_empty() { Err(Error::NotAGroup) } else { Ok(sets) }
+    }
+
+    /// The newest backups that show one instant, one for each origin.
+    pub fn latest(&self, origins: &[Origin]) -> Result<Vec<&BackupInfo>> {
+        self.sets(origins)?.pop().ok_or(Error::NotAGroup)
+    }
+}

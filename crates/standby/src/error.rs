@@ -1,0 +1,134 @@
+//! Errors, and their stored form.
+
+use ballast_api::VolumeId;
+use ballast_api::rewind::MAX_GROUP_MEMBERS;
+use ballast_backup_volume::Error as CopyError;
+use serde::{Deserialize, Serialize};
+
+use crate::time::rfc3339;
+
+const MAX_MESSAGE: usize = 1000;
+
+pub(crate) type Result<T, E = Error> = std::result::Result<T, E>;
+
+/// Why a call failed, or why a standby or a continuous backup does not advance. Each message is complete.
+#[derive(Debug, thiserror::Error)]
+#[allow(missing_docs)]
+#[non_exhaustive]
+pub enum Error {
+    #[error("{0}")]
+    Repository(ballast_backup::Error),
+    #[error("{0}")]
+    Copy(CopyError),
+    #[error("volume {volume}: {reason}")]
+    Pools { volume: VolumeId, reason: String },
+    #[error("cannot take a group snapshot: {0}")]
+    GroupSnapshot(#[from] ballast_rpc::group_snapshot::Error),
+    #[error("a pool is full; add devices, or delete snapshots or volumes")]
+    PoolFull,
+    #[error("the source has grown to {0} bytes, and the standby has yet to be expanded")]
+    TooSmall(u64),
+    #[error("paused until a replica of volume {0} is rebuilt")]
+    Rebuilding(VolumeId),
+    #[error("paused while volume {0} is reverted, restored or changes its target")]
+    Incomplete(VolumeId),
+    #[error("the repository has no backup of {0}")]
+    NoBackup(String),
+    #[error("the volumes have no backups of one instant; back them up as a group, or follow each on its own")]
+    NotAGroup,
+    #[error("the repository has no state from {} or earlier", rfc3339(*.0))]
+    TooEarly(u64),
+    #[error("the volumes {} and {} are both backed up as {name}; choose one by its id", volumes[0], volumes[1])]
+    Ambiguous { name: String, volumes: [String; 2] },
+    #[error("{0} is now another volume; this standby keeps the earlier one, so create a second standby to follow it")]
+    SourceReplaced(String),
+    #[error("a backup is dated {}, which is in the future, and is ignored; check both sites' clocks", rfc3339(*.0))]
+    Clock(u64),
+    #[error("the standby holds no whole backup yet")]
+    Empty,
+    #[error("the standby has not been rewound to {}", rfc3339(*.0))]
+    NotRewound(u64),
+    #[error("the standby kept advancing while its state was read; try again")]
+    Busy,
+    #[error("volume {0} is not a standby, or has been promoted; it was left unchanged")]
+    NotStandby(VolumeId),
+    #[error("volume {0} is a standby of a newer release; upgrade Ballast")]
+    NewerState(VolumeId),
+    #[error("a group has 1 to {MAX_GROUP_MEMBERS} different volumes, and a standby's group cannot change")]
+    Members,
+}
+
+/// The kind of a [`Problem`]. Its `Debug` form is stable, and serves as a Kubernetes reason.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[allow(missing_docs)]
+#[non_exhaustive]
+pub enum Cause {
+    RepositoryUnavailable,
+    Damaged,
+    VolumeUnavailable,
+    PoolFull,
+    TooSmall,
+    Paused,
+    NoBackup,
+    TooEarly,
+    Ambiguous,
+    SourceReplaced,
+    Clock,
+    /// A retry cannot help.
+    #[serde(other)]
+    Refused,
+}
+
+/// An [`Error`] as a status shows it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Problem {
+    /// For programs.
+    pub cause: Cause,
+    /// For people.
+    pub message: String,
+}
+
+impl Error {
+    /// Classifies the error.
+    pub fn cause(&self) -> Cause {
+        match self {
+            Self::Repository(error) if error.is_damage() => Cause::Damaged,
+            Self::Repository(_) => Cause::RepositoryUnavailable,
+            Self::Copy(_) | Self::Pools { .. } | Self::GroupSnapshot(_) | Self::Busy => Cause::VolumeUnavailable,
+            Self::PoolFull => Cause::PoolFull,
+            Self::TooSmall(_) => Cause::TooSmall,
+            Self::Rebuilding(_) | Self::Incomplete(_) => Cause::Paused,
+            Self::NoBackup(_) | Self::NotAGroup => Cause::NoBackup,
+            Self::TooEarly(_) => Cause::TooEarly,
+            Self::Ambiguous { .. } => Cause::Ambiguous,
+            Self::SourceReplaced(_) => Cause::SourceReplaced,
+            Self::Clock(_) => Cause::Clock,
+            Self::Empty | Self::NotRewound(_) | Self::NotStandby(_) | Self::NewerState(_) | Self::Members => {
+                Cause::Refused
+            }
+        }
+    }
+}
+
+impl From<&Error> for Problem {
+    fn from(error: &Error) -> Self {
+        Self { cause: error.cause(), message: error.to_string().chars().take(MAX_MESSAGE).collect() }
+    }
+}
+
+impl From<CopyError> for Error {
+    fn from(error: CopyError) -> Self {
+        match error {
+            CopyError::Backup(error) => Self::Repository(error),
+            CopyError::PoolFull => Self::PoolFull,
+            other => Self::Copy(other),
+        }
+    }
+}
+
+impl From<ballast_backup::Error> for Error {
+    fn from(error: ballast_backup::Error) -> Self {
+        CopyError::from_backup(error).into()
+    }
+}

@@ -1,0 +1,139 @@
+//! The follower: keeps a group of volumes equal to the newest state of their sources in a repository.
+
+mod planner;
+mod route;
+mod step;
+
+use std::convert::Infallible;
+use std::time::Duration;
+
+use ballast_api::VolumeId;
+use ballast_backup::{Repository, Settings};
+use tokio::time::sleep;
+
+use self::planner::{Plan, Planner};
+use crate::catalog::Origin;
+use crate::error::{Cause, Error, Problem, Result};
+use crate::group::{Group, is_blank};
+use crate::state::{State, current};
+use crate::status::states;
+use crate::time::{backoff, with_store_timeout};
+use crate::volume::{Volume, views};
+
+/// How to follow.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct FollowOptions {
+    /// Goes to the newest state at or before this instant, in milliseconds since 1970, and stays there. The newest
+    /// state that the standby had is kept too.
+    pub until_ms: Option<u64>,
+    /// The pause between two looks at a journal. Backups are listed every tenth time. The default is a second.
+    pub poll: Duration,
+}
+
+impl Default for FollowOptions {
+    fn default() -> Self {
+        Self { until_ms: None, poll: Duration::from_secs(1) }
+    }
+}
+
+/// Follows until it is dropped. The volumes must be blank or this standby's, and have no target. They show one
+/// instant, and stay with the source volumes of their first step.
+///
+/// It returns only an error with the cause [`Cause::Refused`]. It retries all others, and shows them in the
+/// [`status`](crate::status()). The caller expands a volume when that asks for it.
+pub async fn follow(settings: &Settings, members: Vec<(Volume, Origin)>, options: &FollowOptions) -> Error {
+    let (volumes, origins) = members.into_iter().unzip();
+    let planner = Planner::new(origins, options.poll, options.until_ms);
+    let mut follower = Follower { settings: with_store_timeout(settings), volumes, options, planner, failures: 0 };
+    let mut problem = None;
+    loop {
+        let Err(error) = Box::pin(follower.run(problem.as_ref())).await;
+        if error.cause() == Cause::Refused {
+            return error;
+        }
+        tracing::warn!(%error, "the standby cannot advance");
+        follower.planner.failed(&error);
+        follower.failures += 1;
+        problem = Some(Problem::from(&error));
+        sleep(options.poll).await;
+    }
+}
+
+struct Follower<'a> {
+    settings: Settings,
+    volumes: Vec<Volume>,
+    options: &'a FollowOptions,
+    planner: Planner,
+    /// Since the last success.
+    failures: u32,
+}
+
+impl Follower<'_> {
+    /// `problem` has ended the previous run.
+    async fn run(&mut self, problem: Option<&Problem>) -> Result<Infallible> {
+        let mut group = self.open(problem).await?;
+        if self.failures > 1 {
+            sleep(backoff(self.options.poll, self.failures - 1)).await;
+        }
+        let repository = Repository::open(&self.settings).await?;
+        loop {
+            let plan = self.planner.next(&repository, group.states()).await?;
+            let earliest_ms = self.planner.earliest_ms;
+            if group.states()[0].earliest_ms != earliest_ms {
+                group.update(|_, state| state.earliest_ms = earliest_ms).await?;
+            }
+            match plan {
+                Plan::Apply(route) => step::apply(&mut group, &repository, &self.planner.catalog, &route).await?,
+                Plan::Wait(problem) => self.wait(&mut group, problem).await?,
+            }
+            self.failures = 0;
+        }
+    }
+
+    async fn wait(&self, group: &mut Group, problem: Option<Problem>) -> Result<()> {
+        let until_ms = self.options.until_ms;
+        let has_arrived = until_ms.is_some() && problem.is_none() && current(group.states(), until_ms).is_some();
+        if group.states().iter().any(|state| state.problem != problem || state.has_arrived != has_arrived) {
+            let note = |_, state: &mut State| {
+                state.problem.clone_from(&problem);
+                state.has_arrived = has_arrived;
+            };
+            group.update(note).await?;
+        }
+        sleep(self.options.poll).await;
+        Ok(())
+    }
+
+    async fn open(&self, problem: Option<&Problem>) -> Result<Group> {
+        let views = views(&self.volumes).await?;
+        if let Some(index) = views.iter().position(|view| view.standby_state.is_empty() && !is_blank(view)) {
+            return Err(Error::NotStandby(self.volumes[index].id));
+        }
+        let ids: Vec<VolumeId> = self.volumes.iter().map(Volume::id).collect();
+        check(&ids, &states(&self.volumes, &views)?)?;
+        let mut group = Group::take_over(self.volumes.clone()).await?;
+        check(&ids, group.states())?;
+        let begin = |_, state: &mut State| {
+            state.group.clone_from(&ids);
+            state.has_arrived &= state.until_ms == self.options.until_ms;
+            state.until_ms = self.options.until_ms;
+            state.problem = problem.cloned();
+        };
+        group.update(begin).await?;
+        group.prune(problem.is_none_or(|problem| problem.cause != Cause::PoolFull)).await?;
+        Ok(group)
+    }
+}
+
+fn check(ids: &[VolumeId], states: &[State]) -> Result<()> {
+    if let Some(index) = states.iter().position(|state| state.promotion.is_some()) {
+        return Err(Error::NotStandby(ids[index]));
+    }
+    let is_same = |group: &[VolumeId]| group.len() == ids.len() && group.iter().all(|id| ids.contains(id));
+    if states.iter().all(|state| state.group.is_empty() || is_same(&state.group)) {
+        Ok(())
+    } else {
+        Err(Error::Members)
+    }
+}

@@ -1,0 +1,192 @@
+//! Chooses the next route. It never leads to an older state, or to another volume's.
+
+use std::collections::HashMap;
+use std::time::Duration;
+
+use ballast_backup::Repository;
+use tokio::time::Instant;
+
+use super::route::{Route, Start};
+use crate::catalog::{Catalog, Origin};
+use crate::error::{Cause, Error, Problem, Result};
+use crate::state::{State, Step, current};
+use crate::time::is_in_future;
+
+/// Times in polls, so that a test can shorten them together.
+const LIST_EVERY: u32 = 10;
+const RETRY_DAMAGE_AFTER: u32 = 300;
+/// For this long after a journal's last segment, a scheduled backup does not make the standby leave it.
+const PREFER_JOURNAL_FOR: u32 = 30;
+const SEGMENTS_PER_STEP: usize = 64;
+/// The most segments that are read to get from a checkpoint past the current step.
+const MAX_SEGMENTS: usize = 4096;
+
+pub(super) struct Planner {
+    origins: Vec<Origin>,
+    poll: Duration,
+    until_ms: Option<u64>,
+    pub(super) catalog: Catalog,
+    listed: Option<Instant>,
+    last_segment: Option<Instant>,
+    damaged: HashMap<Start, (Instant, Problem)>,
+    /// The route that is being planned or applied.
+    attempt: Option<Start>,
+    pub(super) earliest_ms: Option<u64>,
+    /// What the last listing showed to be wrong.
+    warning: Option<Problem>,
+}
+
+impl Planner {
+    pub(super) fn new(origins: Vec<Origin>, poll: Duration, until_ms: Option<u64>) -> Self {
+        Self {
+            origins,
+            poll,
+            until_ms,
+            catalog: Catalog::default(),
+            listed: None,
+            last_segment: None,
+            damaged: HashMap::new(),
+            attempt: None,
+            earliest_ms: None,
+            warning: None,
+        }
+    }
+
+    pub(super) fn failed(&mut self, error: &Error) {
+        if let (Some(start), Cause::Damaged) = (self.attempt.take(), error.cause()) {
+            self.damaged.insert(start, (Instant::now(), error.into()));
+        }
+        if matches!(error, Error::Repository(ballast_backup::Error::NameTaken(_))) {
+            self.catalog = Catalog::default();
+        }
+        self.listed = None;
+    }
+
+    /// The next route, or else what keeps the standby from a newer state.
+    pub(super) async fn next(&mut self, repository: &Repository, states: &[State]) -> Result<Plan> {
+        let poll = self.poll;
+        self.damaged.retain(|_, (since, _)| since.elapsed() < poll * RETRY_DAMAGE_AFTER);
+        let mut origins = self.origins.clone();
+        for (origin, state) in origins.iter_mut().zip(states) {
+            origin.volume_id = state.source.clone().or(origin.volume_id.take());
+        }
+        let (step, mut obstacle) = (current(states, self.until_ms), None);
+        let is_due = self.listed.is_none_or(|at| at.elapsed() >= poll * LIST_EVERY);
+        if is_due {
+            let prefixes: Vec<String> = origins.iter().map(|origin| origin.prefix.clone()).collect();
+            self.catalog.refresh(repository, &prefixes).await?;
+            self.listed = Some(Instant::now());
+            let sets = self.catalog.sets(&origins).unwrap_or_default();
+            self.earliest_ms = sets.iter().find(|set| set[0].journal().is_some()).map(|set| set[0].snapshot.taken_ms);
+        }
+        if let Some(Step { position: Some(position), instant_ms, .. }) = step {
+            let sources = origins.iter().map(|origin| origin.volume_id.clone().unwrap_or_default()).collect();
+            let mut route = Route::from_step(*position, *instant_ms, sources);
+            if self.may_try(&route, &mut obstacle) {
+                route.extend(repository, SEGMENTS_PER_STEP, 0, self.until_ms).await?;
+                if route.has_increments() && (self.until_ms.is_none() || route.instant_ms >= *instant_ms) {
+                    self.last_segment = Some(Instant::now());
+                    self.warning = None;
+                    return Ok(self.go(route));
+                }
+            }
+        }
+        if is_due {
+            if let Some(route) = self.via_backups(repository, &origins, states, &mut obstacle).await? {
+                self.listed = None;
+                return Ok(self.go(route));
+            }
+            self.warning = obstacle.or_else(|| self.warn(&origins, step).as_ref().map(Problem::from));
+        }
+        Ok(Plan::Wait(self.warning.clone()))
+    }
+
+    fn go(&mut self, route: Route) -> Plan {
+        // A rewind may end only after a look at the backups.
+        if self.until_ms.is_some() {
+            self.listed = None;
+        }
+        Plan::Apply(route)
+    }
+
+    fn may_try(&mut self, route: &Route, obstacle: &mut Option<Problem>) -> bool {
+        if let Some((_, problem)) = self.damaged.get(&route.start) {
+            obstacle.get_or_insert_with(|| problem.clone());
+            return false;
+        }
+        self.attempt = Some(route.start.clone());
+        true
+    }
+
+    async fn via_backups(
+        &mut self,
+        repository: &Repository,
+        origins: &[Origin],
+        states: &[State],
+        obstacle: &mut Option<Problem>,
+    ) -> Result<Option<Route>> {
+        let step = current(states, self.until_ms);
+        let position = step.and_then(|step| step.position);
+        // A journal is followed whatever its clock says, but its wrong dates must not hide later backups for good.
+        let reached = match step {
+            Some(step) if is_in_future(step.instant_ms) => Some(states[0].applied_ms),
+            other => other.map(|step| step.instant_ms),
+        };
+        let mut routes: Vec<Route> = self.catalog.sets(origins)?.iter().map(|set| Route::to_backups(set)).collect();
+        routes.retain(|route| self.until_ms.is_none_or(|until| route.instant_ms <= until));
+        let is_passed = |route: &Route| position.zip(route.position).is_some_and(|(own, other)| own.includes(other));
+        let prefers_journal = self.until_ms.is_none()
+            && self.last_segment.is_some_and(|at| at.elapsed() < self.poll * PREFER_JOURNAL_FOR);
+        let (mut newer, mut older): (Vec<Route>, Vec<Route>) =
+            routes.into_iter().partition(|route| Some(route.instant_ms) > reached && !is_passed(route));
+        // An interrupted download comes first, or newer backups could keep it from ever finishing.
+        let downloading = states.iter().find_map(|state| Some(state.download.as_ref()?.instant_ms));
+        newer.sort_by_key(|route| (Some(route.instant_ms) == downloading, route.position.is_some()));
+        while let Some(route) = newer.pop() {
+            if (route.position.is_some() || !prefers_journal) && self.may_try(&route, obstacle) {
+                return Ok(Some(route));
+            }
+        }
+        // The journal of an older checkpoint may lead past the current step.
+        older.retain(|route| route.position.is_some());
+        let (Some(mut route), Some(reached)) = (older.pop(), reached) else { return Ok(None) };
+        let Some(start) = route.position else { return Ok(None) };
+        route.start = Start::Journal(start);
+        if self.until_ms == Some(reached) || !self.may_try(&route, obstacle) {
+            return Ok(None);
+        }
+        let Some(last) = repository.last_segment(start).await? else { return Ok(None) };
+        if last.taken_ms <= reached {
+            return Ok(None);
+        }
+        if let Some(own) = position.filter(|own| own.includes(start)) {
+            if !own.includes(last.position) && repository.segment(own.next()).await?.is_none() {
+                let missing = ballast_backup::Error::Missing { object: format!("journal/{}", own.next()) };
+                *obstacle = Some(Problem::from(&missing.into()));
+            }
+            return Ok(None);
+        }
+        route.extend(repository, MAX_SEGMENTS, reached, self.until_ms).await?;
+        Ok((route.instant_ms > reached).then_some(route))
+    }
+
+    fn warn(&self, origins: &[Origin], step: Option<&Step>) -> Option<Error> {
+        let Some(step) = step else { return self.until_ms.map(Error::TooEarly) };
+        if self.until_ms.is_some() {
+            return None;
+        }
+        origins.iter().find_map(|origin| {
+            let newest = &self.catalog.named(origin).pop()?.snapshot;
+            if is_in_future(newest.taken_ms) {
+                return Some(Error::Clock(newest.taken_ms));
+            }
+            let is_replaced = newest.taken_ms > step.instant_ms && origin.volume_id.as_ref() != Some(&newest.volume_id);
+            is_replaced.then(|| Error::SourceReplaced(origin.title.clone()))
+        })
+    }
+}
+
+pub(super) enum Plan {
+    Apply(Route),
+    Wait(Option<Problem>),
+}

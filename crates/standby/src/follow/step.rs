@@ -1,0 +1,174 @@
+//! Applies one route.
+//!
+//! ```text
+//! mark the volumes as changing -> write -> take snapshots -> list them in every state -> prune
+//! ```
+//! A snapshot is not fenced, so it counts only once a state lists it.
+
+use std::sync::atomic::{AtomicU8, Ordering};
+
+use ballast_api::SnapshotId;
+use ballast_backup::volume::Checkpoint;
+use ballast_backup::{BackupInfo, Lineage, Progress, Repository, Runs};
+use futures_util::future::try_join_all;
+
+use super::route::Route;
+use crate::catalog::Catalog;
+use crate::error::{Error, Result};
+use crate::group::Group;
+use crate::state::{Download, Key, STEPS, State, Step, current};
+use crate::time::now_ms;
+use crate::volume::views;
+
+/// Bounds the memory for downloads.
+const VOLUMES_AT_ONCE: usize = 4;
+
+pub(super) async fn apply(group: &mut Group, repository: &Repository, catalog: &Catalog, route: &Route) -> Result<()> {
+    let short = route.legs.iter().zip(&group.writers).find(|(leg, writer)| leg.size() > writer.size());
+    if let Some(needed) = short.map(|(leg, _)| leg.size()) {
+        group.update(|index, state| state.needed_bytes = route.legs[index].size()).await?;
+        return Err(Error::TooSmall(needed));
+    }
+    if let Some(index) = views(&group.volumes).await?.iter().position(|view| view.rebuild_outrun) {
+        return Err(Error::Rebuilding(group.volumes[index].id));
+    }
+    let before = group.states().to_vec();
+    let until_ms = before[0].until_ms;
+    let mark = |_, state: &mut State| {
+        state.clean = None;
+        state.has_arrived = false;
+    };
+    group.update(mark).await?;
+
+    let (from, mut written) = (current(&before, until_ms).map(|step| step.key), Vec::new());
+    for first in (0..before.len()).step_by(VOLUMES_AT_ONCE) {
+        let mut copies = Vec::new();
+        for (index, state) in before.iter().enumerate().skip(first).take(VOLUMES_AT_ONCE) {
+            let copy = Transfer { group, index, clean: state.clean, repository, catalog };
+            copies.push(Box::pin(copy.run(route, from)));
+        }
+        written.extend(try_join_all(copies).await?);
+    }
+
+    let is_rewound =
+        until_ms.is_some() && current(&before, None).is_some_and(|step| step.instant_ms > route.instant_ms);
+    let key = Key::random();
+    let commit = |index: usize, state: &mut State| {
+        let (leg, (snapshot, lineage)) = (&route.legs[index], written[index]);
+        state.steps.push(Step {
+            key,
+            snapshot,
+            instant_ms: route.instant_ms,
+            backed_up: leg.backed_up.clone(),
+            lineage,
+            position: if route.is_cut { None } else { route.position },
+            is_rewound,
+        });
+        state.source = Some(leg.source.clone());
+        state.clean = Some(key);
+        state.applied_ms = now_ms();
+        state.download = None;
+        state.problem = None;
+    };
+    group.update(commit).await?;
+    group.prune(true).await
+}
+
+/// The writes to one volume.
+struct Transfer<'a> {
+    group: &'a Group,
+    index: usize,
+    /// The step that the volume equals at the start.
+    clean: Option<Key>,
+    repository: &'a Repository,
+    catalog: &'a Catalog,
+}
+
+impl Transfer<'_> {
+    fn state(&self) -> &State {
+        &self.group.states()[self.index]
+    }
+
+    async fn run(self, route: &Route, from: Option<Key>) -> Result<(SnapshotId, Option<Lineage>)> {
+        let (leg, writer) = (&route.legs[self.index], &self.group.writers[self.index]);
+        let mut lineage = None;
+        if let Some(backup) = &leg.backup {
+            let runs = self.repository.runs(backup).await?;
+            if let Some((step, base)) = self.find_base(&runs).await? {
+                self.return_to(step).await?;
+                self.repository.advance(base, &runs, writer).await?;
+            } else {
+                self.download(backup).await?;
+                if route.has_increments() {
+                    self.forget_download().await?;
+                }
+            }
+            lineage = Some(runs.lineage());
+        } else {
+            self.return_to(from.and_then(|key| self.state().step(key)).ok_or(Error::Empty)?).await?;
+        }
+        if let (Some(position), true) = (route.position, route.has_increments()) {
+            self.repository.replay(position, &leg.increments, writer).await?;
+            lineage = None;
+        }
+        Ok((self.group.volumes[self.index].take(STEPS).await?, lineage))
+    }
+
+    /// The newest step that `runs` extend. If its runs were merged since, its backup has the new ones.
+    async fn find_base(&self, runs: &Runs) -> Result<Option<(&Step, Lineage)>> {
+        for step in self.state().steps.iter().rev() {
+            if let Some(base) = step.lineage.filter(|base| runs.extends(*base)) {
+                return Ok(Some((step, base)));
+            }
+            let own = self.catalog.backups().find(|backup| {
+                step.backed_up.as_ref() == Some(&backup.snapshot.snapshot_id)
+                    && self.state().source.as_ref() == Some(&backup.snapshot.volume_id)
+            });
+            let Some(own) = own else { continue };
+            match self.repository.runs(own).await {
+                Ok(own) if runs.extends(own.lineage()) => return Ok(Some((step, own.lineage()))),
+                Err(error) if error.is_transient() => return Err(error.into()),
+                Ok(_) | Err(_) => {}
+            }
+        }
+        Ok(None)
+    }
+
+    /// Any other write makes a download's checkpoint wrong.
+    async fn forget_download(&self) -> Result<()> {
+        Ok(self.group.writers[self.index].save(State { download: None, ..self.state().clone() }.encode()).await?)
+    }
+
+    /// Unlike a rollback, this is fenced and keeps the newer steps.
+    async fn return_to(&self, step: &Step) -> Result<()> {
+        if self.state().download.is_some() {
+            self.forget_download().await?;
+        }
+        if self.clean != Some(step.key) {
+            let volume = &self.group.volumes[self.index];
+            let present = volume.take(STEPS).await?;
+            self.group.writers[self.index].to_snapshot(step.snapshot, present).await?;
+            volume.delete(vec![present]).await?;
+        }
+        Ok(())
+    }
+
+    async fn download(&self, backup: &BackupInfo) -> Result<()> {
+        tracing::info!(backup = %backup.name, "reading a whole backup, because it extends no state of the standby");
+        let earlier = self.state().download.as_ref().and_then(|download| Checkpoint::from_bytes(&download.checkpoint));
+        if earlier.is_some_and(|checkpoint| !checkpoint.is_of(&backup.snapshot)) {
+            self.forget_download().await?;
+        }
+        let percent = AtomicU8::new(0);
+        let progress = |at: Progress| percent.store((at.done * 100 / at.total.max(1)) as u8, Ordering::Relaxed);
+        let state = |checkpoint: Option<Checkpoint>| {
+            let download = checkpoint.map(|checkpoint| Download {
+                instant_ms: backup.snapshot.taken_ms,
+                checkpoint: checkpoint.to_bytes(),
+                percent: percent.load(Ordering::Relaxed),
+            });
+            State { download, problem: None, ..self.state().clone() }.encode()
+        };
+        Ok(self.group.writers[self.index].to_backup(self.repository, backup, earlier, &state, &progress).await?)
+    }
+}

@@ -1,0 +1,77 @@
+//! The snapshots of a continuous backup. Each is named `shipping/STREAM/JOURNAL/NUMBER/ID`.
+
+use ballast_api::SnapshotId;
+use ballast_api::standby::SHIPPING_PREFIX;
+use ballast_backup::Position;
+use ballast_rpc::group_snapshot::{self, Member};
+
+use crate::error::{Error, Result};
+use crate::volume::{Volume, select, snapshots, views};
+
+/// Snapshots of all volumes at one instant.
+#[derive(Clone, Debug)]
+pub(super) struct Capture {
+    pub(super) position: Position,
+    pub(super) snapshots: Vec<SnapshotId>,
+    /// The longest rewind window of the volumes, in seconds.
+    pub(super) window_s: u32,
+}
+
+pub(super) fn prefix(stream: &str) -> String {
+    format!("{SHIPPING_PREFIX}{:08x}/", crc32fast::hash(stream.as_bytes()))
+}
+
+/// After an error, some snapshots may exist.
+pub(super) async fn take(volumes: &[Volume], prefix: &str, position: Position) -> Result<Capture> {
+    let before = views(volumes).await?;
+    for (volume, view) in volumes.iter().zip(&before) {
+        if view.incomplete {
+            return Err(Error::Incomplete(volume.id));
+        }
+        if view.rebuild_outrun {
+            return Err(Error::Rebuilding(volume.id));
+        }
+    }
+    let folder = format!("{prefix}{position}");
+    let snapshots = if let [volume] = volumes {
+        vec![volume.take(&folder).await?]
+    } else {
+        let name = format!("{folder}/{}", SnapshotId::random());
+        let member = |volume: &Volume| Member::new(volume.id, volume.leader(), SnapshotId::random(), name.clone());
+        let members: Vec<Member> = volumes.iter().map(member).collect();
+        group_snapshot::take(&members).await?;
+        members.iter().map(|member| member.snapshot).collect()
+    };
+    // A revert takes the volume over, so the epoch also shows one that has already ended.
+    for ((volume, before), after) in volumes.iter().zip(&before).zip(views(volumes).await?) {
+        if after.incomplete || after.epoch != before.epoch {
+            return Err(Error::Incomplete(volume.id));
+        }
+    }
+    Ok(Capture { position, snapshots, window_s: before.iter().map(|view| view.window_s).max().unwrap_or(0) })
+}
+
+/// The newest capture that is whole and includes one of `wanted`.
+pub(super) async fn find(volumes: &[Volume], prefix: &str, wanted: &[SnapshotId]) -> Result<Option<Capture>> {
+    let views = views(volumes).await?;
+    Ok(snapshots(&views[0], prefix).into_iter().rev().find_map(|(_, name)| {
+        let ids = views.iter().map(|view| select(view, prefix, |_, other| other == name).pop());
+        let snapshots = ids.collect::<Option<Vec<_>>>().filter(|ids| ids.iter().any(|id| wanted.contains(id)))?;
+        Some(Capture { position: Position::parse(name.rsplit_once('/')?.0)?, snapshots, window_s: 0 })
+    }))
+}
+
+pub(super) async fn prune(volumes: &[Volume], prefix: &str, keep: &[SnapshotId]) -> Result<()> {
+    for (volume, view) in volumes.iter().zip(views(volumes).await?) {
+        volume.prune(&view, select(&view, prefix, |id, _| !keep.contains(&id))).await?;
+    }
+    Ok(())
+}
+
+/// Deletes the snapshots of all of a volume's continuous backups except `streams`. Call it after stopping one for good.
+pub async fn retain_streams(volume: &Volume, streams: &[String]) -> Result<()> {
+    let (view, kept): (_, Vec<String>) = (volume.view().await?, streams.iter().map(|stream| prefix(stream)).collect());
+    let is_ended =
+        |name: &str| name.starts_with(SHIPPING_PREFIX) && !kept.iter().any(|prefix| name.starts_with(prefix));
+    volume.delete(select(&view, "", |_, name| is_ended(name))).await
+}

@@ -1,0 +1,246 @@
+//! The shipper: uploads a group's changes every few seconds, and a checkpoint every few minutes.
+//!
+//! Each run starts its own journal with a checkpoint, so no two processes ever write the same one.
+
+mod capture;
+mod checkpoint;
+mod segment;
+
+use std::convert::Infallible;
+use std::time::Duration;
+
+use ballast_backup::{Position, Repository, Settings};
+use serde::{Deserialize, Serialize};
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep, sleep_until};
+
+use self::capture::Capture;
+pub use self::capture::retain_streams;
+use self::checkpoint::Checkpoints;
+pub use self::checkpoint::Shipment;
+use crate::error::{Cause, Error, Problem, Result};
+use crate::time::{backoff, with_store_timeout};
+use crate::volume::{Volume, select, views};
+
+/// The history of volumes without a rewind window.
+const DEFAULT_HISTORY: Duration = Duration::from_secs(15 * 60);
+const MIN_CHECKPOINT_INTERVAL: Duration = Duration::from_secs(60);
+const MAX_CHECKPOINT_INTERVAL: Duration = Duration::from_secs(15 * 60);
+/// After this many failures of one upload, the run ends and the repository is opened again.
+const ATTEMPTS: u32 = 8;
+
+/// How to ship.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct ShipOptions {
+    /// Tells this continuous backup from others of the same volume. It must stay the same across restarts.
+    pub stream: String,
+    /// The time between segments. The default is 5 s.
+    pub interval: Duration,
+    /// The default is a quarter of the history, within 1 to 15 minutes. It must exceed a second.
+    pub checkpoint_interval: Option<Duration>,
+    /// How far back a standby can be rewound. The default is the longest rewind window, or else 15 minutes.
+    pub history: Option<Duration>,
+}
+
+impl ShipOptions {
+    /// The defaults.
+    pub fn new(stream: String) -> Self {
+        Self { stream, interval: Duration::from_secs(5), checkpoint_interval: None, history: None }
+    }
+
+    fn history(&self, capture: &Capture) -> Duration {
+        let window = (capture.window_s > 0).then(|| Duration::from_secs(capture.window_s.into()));
+        self.history.or(window).unwrap_or(DEFAULT_HISTORY)
+    }
+
+    fn checkpoint_interval(&self, capture: &Capture) -> Duration {
+        let default = (self.history(capture) / 4).clamp(MIN_CHECKPOINT_INTERVAL, MAX_CHECKPOINT_INTERVAL);
+        self.checkpoint_interval.unwrap_or(default)
+    }
+}
+
+/// The progress of a continuous backup.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct Report {
+    /// The newest instant that this process has stored, in milliseconds since 1970.
+    pub instant_ms: Option<u64>,
+    /// Why the last upload failed, or else why old checkpoints cannot be deleted.
+    pub problem: Option<Problem>,
+}
+
+/// Backs the volumes up as a group until it is dropped, and creates the repository if there is none. `on_report` is
+/// called after each upload and each failure. It returns only an error with the cause [`Cause::Refused`].
+pub async fn ship(
+    settings: &Settings,
+    shipments: &[Shipment],
+    options: &ShipOptions,
+    on_report: &(dyn Fn(&Report) + Sync),
+) -> Error {
+    let shipper = Shipper {
+        shipments,
+        volumes: shipments.iter().map(|shipment| shipment.volume.clone()).collect(),
+        prefix: capture::prefix(&options.stream),
+        options,
+        on_report,
+        progress: watch::Sender::new(Report::default()),
+    };
+    let (settings, mut failures) = (with_store_timeout(settings), 0);
+    loop {
+        let before = shipper.progress.borrow().instant_ms;
+        let Err(error) = Box::pin(shipper.run(&settings)).await;
+        if error.cause() == Cause::Refused {
+            return error;
+        }
+        failures = if shipper.progress.borrow().instant_ms == before { failures + 1 } else { 0 };
+        shipper.failed(&error, failures).await;
+    }
+}
+
+struct Shipper<'a> {
+    shipments: &'a [Shipment],
+    volumes: Vec<Volume>,
+    prefix: String,
+    options: &'a ShipOptions,
+    on_report: &'a (dyn Fn(&Report) + Sync),
+    /// Its problem is that of the last expiry.
+    progress: watch::Sender<Report>,
+}
+
+/// The checkpoints whose snapshots are still needed.
+struct Bases {
+    complete: Capture,
+    pending: Option<Capture>,
+}
+
+impl Shipper<'_> {
+    fn stored(&self, instant_ms: u64) {
+        self.progress.send_modify(|report| report.instant_ms = Some(instant_ms));
+        (self.on_report)(&self.progress.borrow());
+    }
+
+    async fn failed(&self, error: &Error, failures: u32) {
+        tracing::warn!(%error, "the continuous backup cannot advance");
+        (self.on_report)(&Report { instant_ms: self.progress.borrow().instant_ms, problem: Some(error.into()) });
+        sleep(backoff(self.options.interval, failures)).await;
+    }
+
+    async fn run(&self, settings: &Settings) -> Result<Infallible> {
+        // A repository that has vanished may only be unmounted, and must not be replaced.
+        let has_stored = self.progress.borrow().instant_ms.is_some();
+        let repository =
+            if has_stored { Repository::open(settings).await? } else { Repository::open_or_init(settings).await? };
+        let checkpoints =
+            Checkpoints { repository: &repository, shipments: self.shipments, stream: &self.options.stream };
+        let (complete, unfinished) = checkpoints.known().await?;
+        let known = [&complete[..], &unfinished].concat();
+        capture::prune(&self.volumes, &self.prefix, &known).await?;
+        if let Some(interrupted) = capture::find(&self.volumes, &self.prefix, &unfinished).await? {
+            match checkpoints.create(&interrupted).await {
+                Ok(instant_ms) => self.stored(instant_ms),
+                Err(Error::Repository(error)) if error.is_transient() => return Err(error.into()),
+                // The next snapshot may lack the block that cannot be read.
+                Err(error) => {
+                    capture::prune(&self.volumes, &self.prefix, &complete).await?;
+                    tracing::warn!(%error, "giving up an interrupted checkpoint");
+                }
+            }
+        }
+        let first = capture::take(&self.volumes, &self.prefix, Position::start()).await?;
+        let instant_ms = checkpoints.create(&first).await?;
+        self.stored(instant_ms);
+        let bases = watch::Sender::new(Bases { complete: first.clone(), pending: None });
+        tokio::select! {
+            result = Box::pin(self.write_segments(&repository, first, &bases)) => result,
+            result = Box::pin(self.write_checkpoints(&checkpoints, instant_ms, &bases)) => result,
+        }
+    }
+
+    async fn write_segments(
+        &self,
+        repository: &Repository,
+        mut last: Capture,
+        bases: &watch::Sender<Bases>,
+    ) -> Result<Infallible> {
+        let (mut captured_at, mut checkpoint_at) = (Instant::now(), Instant::now());
+        loop {
+            let next = match self.capture_after(&last, bases, captured_at + self.options.interval).await {
+                Ok(next) => next,
+                Err(error) => {
+                    self.failed(&error, 0).await;
+                    continue;
+                }
+            };
+            captured_at = Instant::now();
+            let is_due = captured_at - checkpoint_at >= self.options.checkpoint_interval(&next);
+            let is_checkpoint = is_due && bases.borrow().pending.is_none();
+            for attempt in 1.. {
+                self.check_exist([&last, &next]).await?;
+                match segment::upload(repository, &self.volumes, (&last, &next), is_checkpoint).await {
+                    Ok(instant_ms) => {
+                        self.stored(instant_ms);
+                        break;
+                    }
+                    Err(error) if attempt == ATTEMPTS => return Err(error),
+                    Err(error) => self.failed(&error, attempt - 1).await,
+                }
+            }
+            if is_checkpoint {
+                checkpoint_at = captured_at;
+                bases.send_modify(|bases| bases.pending = Some(next.clone()));
+            }
+            last = next;
+        }
+    }
+
+    async fn capture_after(&self, last: &Capture, bases: &watch::Sender<Bases>, at: Instant) -> Result<Capture> {
+        let keep: Vec<_> = {
+            let bases = bases.borrow();
+            [last, &bases.complete].into_iter().chain(&bases.pending).flat_map(|it| it.snapshots.clone()).collect()
+        };
+        capture::prune(&self.volumes, &self.prefix, &keep).await?;
+        sleep_until(at).await;
+        capture::take(&self.volumes, &self.prefix, last.position.next()).await
+    }
+
+    /// A rollback or a salvage deletes snapshots, and then only a new journal can go on.
+    async fn check_exist(&self, captures: [&Capture; 2]) -> Result<()> {
+        for (index, view) in views(&self.volumes).await?.iter().enumerate() {
+            let held = select(view, &self.prefix, |_, _| true);
+            if !captures.iter().all(|capture| held.contains(&capture.snapshots[index])) {
+                return Err(self.volumes[index].failure("the snapshot of the last upload was deleted"));
+            }
+        }
+        Ok(())
+    }
+
+    async fn write_checkpoints(
+        &self,
+        checkpoints: &Checkpoints<'_>,
+        mut newest_ms: u64,
+        bases: &watch::Sender<Bases>,
+    ) -> Result<Infallible> {
+        loop {
+            let history = self.options.history(&bases.borrow().complete);
+            let expired = checkpoints.expire(newest_ms, history.as_millis() as u64).await;
+            self.progress.send_modify(|report| report.problem = expired.as_ref().err().map(Problem::from));
+            let pending =
+                bases.subscribe().wait_for(|bases| bases.pending.is_some()).await.map(|it| it.pending.clone());
+            let Ok(Some(capture)) = pending else { unreachable!("the sender is borrowed, so the wait cannot fail") };
+            for attempt in 1.. {
+                self.check_exist([&capture; 2]).await?;
+                match checkpoints.create(&capture).await {
+                    Ok(instant_ms) => {
+                        newest_ms = instant_ms;
+                        break;
+                    }
+                    Err(error) if attempt == ATTEMPTS => return Err(error),
+                    Err(error) => self.failed(&error, attempt - 1).await,
+                }
+            }
+            bases.send_replace(Bases { complete: capture, pending: None });
+        }
+    }
+}
