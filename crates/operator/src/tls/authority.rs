@@ -81,7 +81,16 @@ impl Authority {
         volume: Option<ballast_api::VolumeId>,
         lifetime: Duration,
     ) -> Result<KeyedCertificate, AuthorityError> {
-        let names = [role.dns_name().to_owned()].into_iter().chain(volume.iter().map(Role::volume_name));
+        self.issue_for_group(role, volume.as_slice(), lifetime)
+    }
+
+    pub(super) fn issue_for_group(
+        &self,
+        role: Role,
+        volumes: &[ballast_api::VolumeId],
+        lifetime: Duration,
+    ) -> Result<KeyedCertificate, AuthorityError> {
+        let names = [role.dns_name().to_owned()].into_iter().chain(volumes.iter().map(Role::volume_name));
         let mut params = parameters(role.dns_name(), names.collect(), lifetime)?;
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth, ExtendedKeyUsagePurpose::ServerAuth];

@@ -1,6 +1,6 @@
 //! Reconciles the TLS Secrets with [`super::plan`], and installs the operator's own credentials.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::Deployment;
 use k8s_openapi::api::core::v1::Secret;
 use kube::api::ListParams;
-use kube::runtime::reflector::Store;
+use kube::runtime::reflector::{self, Store};
 use kube::{Api, Client, ResourceExt as _};
 
 use super::authority::Authority;
@@ -29,6 +29,8 @@ const INTERVAL: Duration = Duration::from_secs(15);
 /// Each sync reads every volume's Secret, so many volumes lengthen the interval.
 const INTERVAL_PER_VOLUME: Duration = Duration::from_millis(50);
 const RETRY: Duration = Duration::from_secs(2);
+/// How often the cache is searched for new workers. A promotion waits for its certificate.
+const WORKER_POLL: Duration = Duration::from_secs(1);
 
 struct State {
     authority: Arc<Authority>,
@@ -77,14 +79,47 @@ impl CertificateManager {
 
     /// Renews certificates and advances a migration. Never returns.
     pub(crate) async fn run(&self) {
+        let mut seen = HashSet::new();
         loop {
             let scaled = INTERVAL_PER_VOLUME.saturating_mul(u32::try_from(self.volumes.len()).unwrap_or(u32::MAX));
             // Several syncs must fall between a certificate's renewal time and its expiry.
-            tokio::time::sleep(scaled.min(self.tls.lifetime / 50).max(INTERVAL)).await;
+            let interval = scaled.min(self.tls.lifetime / 50).max(INTERVAL);
+            _ = tokio::time::timeout(interval, self.serve_workers(&mut seen)).await;
             if let Err(error) = self.sync().await {
                 tracing::error!(%error, "certificates are not being renewed");
             }
         }
+    }
+
+    /// Issues the certificates of new and changed workers until it is dropped. The next sync retries a failure.
+    async fn serve_workers(&self, seen: &mut HashSet<String>) {
+        loop {
+            tokio::time::sleep(WORKER_POLL).await;
+            let Some(state) = self.enabled() else { continue };
+            for holder in self.changed_workers(seen) {
+                let issue = async {
+                    let current = self.secrets.get_opt(&holder.secret).await?;
+                    self.write(&holder, current.as_ref(), &state).await
+                };
+                if let Err(error) = issue.await {
+                    tracing::warn!(secret = holder.secret, %error, "cannot issue a worker's certificate");
+                }
+            }
+        }
+    }
+
+    /// Decodes only the Deployments whose resource versions are not in `seen`, and updates that.
+    fn changed_workers(&self, seen: &mut HashSet<String>) -> Vec<Holder> {
+        let before = std::mem::take(seen);
+        let mut changed = Vec::new();
+        for packed in self.deployments.state() {
+            let version = reflector::Lookup::resource_version(&*packed).unwrap_or_default().into_owned();
+            if !before.contains(&version) {
+                changed.extend(Holder::worker(&packed.unpack()));
+            }
+            seen.insert(version);
+        }
+        changed
     }
 
     /// Whether a pool that starts now refuses callers without a certificate.
@@ -166,12 +201,16 @@ impl CertificateManager {
         let volumes = self.volumes.state();
         let live = volumes.iter().filter(|volume| volume.metadata.deletion_timestamp.is_none());
         let targets = live.filter_map(|volume| Some(Holder::target(volume, volume_id(volume).ok()?)));
-        let targets: Vec<Holder> = targets.collect();
+        let mut targets: Vec<Holder> = targets.collect();
+        let deployments = self.deployments.state();
+        // Decoding is the main cost, so one pass also finds the workers.
+        let rollout = secrets::rollout(
+            deployments.iter().map(|packed| packed.unpack()).inspect(|found| targets.extend(Holder::worker(found))),
+        );
         let read = |holder: &Holder| Leaf::read(&*secret_of(holder)?, holder, authority.certificate());
         let issued: Vec<Issued> =
             targets.iter().chain([&pools, &control]).filter_map(read).map(|leaf| leaf.issued).collect();
         let old = [&control, &pools].into_iter().find_map(|holder| secrets::policy(&*secret_of(holder)?));
-        let rollout = secrets::rollout(self.deployments.state().iter().map(|packed| packed.unpack()));
         let policy =
             plan::next(old.as_ref(), authority.certificate(), (rollout, &issued), &self.effective(), Timestamp::now());
         let state = Arc::new(State { authority, policy });
@@ -184,7 +223,7 @@ impl CertificateManager {
             if current.is_some() || state.policy.mode != Mode::Off {
                 match self.write(holder, current.as_deref(), &state).await {
                     // A quota must not stop the renewal of the Secrets that exist.
-                    Err(error) if current.is_none() && holder.volume.is_some() => {
+                    Err(error) if current.is_none() && !holder.volumes.is_empty() => {
                         tracing::warn!(secret = holder.secret, %error, "cannot create a target's certificate");
                     }
                     result => drop(result?),
@@ -221,7 +260,7 @@ impl CertificateManager {
         let leaf = match kept.filter(|leaf| !plan::is_due(leaf.issued, &state.policy, &self.tls, now)) {
             Some(leaf) => leaf,
             None => {
-                let pair = state.authority.issue(holder.role, holder.volume, self.tls.lifetime);
+                let pair = state.authority.issue_for_group(holder.role, &holder.volumes, self.tls.lifetime);
                 let issued = Issued { at: now, lifetime: self.tls.lifetime, by_current: true };
                 Leaf::new(pair.map_err(|error| failed(&holder.secret, error))?, issued, authority)
             }

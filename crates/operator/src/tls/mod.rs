@@ -1,4 +1,4 @@
-//! Issues and rotates the certificates of pools, targets and the control plane.
+//! Issues and rotates the certificates of pools, targets, backup workers and the control plane.
 //!
 //! All state is in Secrets, so the operator may be killed between any two writes.
 

@@ -29,31 +29,47 @@ const LIFETIME: &str = "openebs.io/tls-lifetime";
 /// Digests of the CA certificate and of the certificate's names.
 const ISSUER: &str = "openebs.io/tls-issuer";
 const SUBJECT: &str = "openebs.io/tls-subject";
+/// The backup controllers' annotation on a worker's Deployment: its volumes' ids, separated by commas.
+const WORKER_VOLUMES: &str = "openebs.io/worker-volumes";
 
 /// The identity that a Secret's certificate is issued to.
 pub(super) struct Holder {
     pub(super) secret: String,
     pub(super) role: Role,
-    pub(super) volume: Option<VolumeId>,
+    pub(super) volumes: Vec<VolumeId>,
     owner: Option<OwnerReference>,
 }
 
 impl Holder {
     pub(super) fn control() -> Self {
-        Self { secret: String::from("ballast-tls-control"), role: Role::Control, volume: None, owner: None }
+        Self { secret: String::from("ballast-tls-control"), role: Role::Control, volumes: Vec::new(), owner: None }
     }
 
     pub(super) fn pools() -> Self {
-        Self { secret: String::from("ballast-tls-pool"), role: Role::Pool, volume: None, owner: None }
+        Self { secret: String::from("ballast-tls-pool"), role: Role::Pool, volumes: Vec::new(), owner: None }
     }
 
     pub(super) fn target(volume: &CStorVolume, id: VolumeId) -> Self {
         let secret = format!("{}-target-tls", volume.name_any());
-        Self { secret, role: Role::Target, volume: Some(id), owner: Some(owner_reference(volume)) }
+        Self { secret, role: Role::Target, volumes: vec![id], owner: Some(owner_reference(volume)) }
+    }
+
+    /// A pod that ships, follows or promotes a group has the rights of each member's target.
+    pub(super) fn worker(deployment: &Deployment) -> Option<Self> {
+        if deployment.metadata.deletion_timestamp.is_some() {
+            return None;
+        }
+        let ids = deployment.annotations().get(WORKER_VOLUMES)?.split(',');
+        let volumes = ids.map(|id| id.parse().ok()).collect::<Option<Vec<VolumeId>>>()?;
+        let secret = format!("{}-tls", deployment.name_any());
+        Some(Self { secret, role: Role::Target, volumes, owner: Some(owner_reference(deployment)) })
     }
 
     fn subject(&self) -> String {
-        self.volume.as_ref().map_or_else(|| self.role.dns_name().to_owned(), Role::volume_name)
+        if self.volumes.is_empty() {
+            return self.role.dns_name().to_owned();
+        }
+        self.volumes.iter().map(Role::volume_name).collect::<Vec<_>>().join(",")
     }
 }
 
@@ -157,6 +173,10 @@ pub(super) fn rollout(deployments: impl Iterator<Item = impl Deref<Target = Depl
     let mut rollout = Rollout::default();
     // NFS servers call no pool or target, and never get credentials.
     for deployment in deployments.filter(|found| found.labels().get(labels::APP).is_none_or(|app| app != NFS_APP)) {
+        // A worker follows the mode by itself, and one that cannot start must not keep TLS permissive.
+        if deployment.annotations().contains_key(WORKER_VOLUMES) {
+            continue;
+        }
         let mut volumes = deployment.spec.template.spec.iter().flat_map(|pod| pod.volumes.iter().flatten());
         if !volumes.any(|volume| volume.name == VOLUME) {
             rollout.without += 1;
