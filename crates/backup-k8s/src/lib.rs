@@ -5,8 +5,8 @@
 //!
 //! * `model`: names, permissions, retention and other decisions, without I/O;
 //! * [`services`]: calls to pools and buckets;
-//! * [`job`]: the Jobs that move data, and the program that runs in them;
-//! * `controllers`: one per kind, and a sweeper for Jobs and snapshots that nothing needs.
+//! * [`job`]: the Jobs and workers that move data, and the program that runs in them;
+//! * `controllers`: one per kind, and a sweeper for Jobs, workers and snapshots that nothing needs.
 //!
 //! The controllers may be killed between any two requests. Their only finalizer is that of an unfinished
 //! VolumeRevert, which waits for its undo. They never block the deletion of a PVC.

@@ -20,6 +20,7 @@ use crate::model::access;
 /// The operator records the cluster's TLS mode in its own certificate's Secret.
 const CONTROL_SECRET: &str = "ballast-tls-control";
 const LOG_TIMEOUT: Duration = Duration::from_secs(3);
+const LOG_LINES: i64 = 20;
 
 pub(super) struct Observed {
     pub(super) job: Job,
@@ -37,20 +38,20 @@ pub(super) async fn observe(context: &Context, kind: Kind, owner: &str) -> Resul
     let api = context.own::<Pod>();
     let pods =
         api.list(&ListParams::default().labels(&format!("{OWNER}={owner},{KIND}={}", kind.as_str()))).await?.items;
-    let mut percent = None;
-    if let Some(pod) = pods.iter().find(|pod| state::phase(pod) == "Running") {
-        // Progress is optional: the kubelet may be unreachable.
-        let tail = LogParams { tail_lines: Some(5), ..LogParams::default() };
-        if let Ok(Ok(log)) = tokio::time::timeout(LOG_TIMEOUT, api.logs(&pod.name_any(), &tail)).await {
-            percent = state::percent(&log);
-        }
-    }
+    let percent = log_tail(context, &pods).await.and_then(|log| state::percent(&log));
     Ok(Some(Observed {
         state: state::state(&job, &pods, context.services.now()),
         job,
         percent,
         report: state::report(&pods),
     }))
+}
+
+/// The end of the running pod's log. Progress is optional: the kubelet may be unreachable.
+pub(super) async fn log_tail(context: &Context, pods: &[Pod]) -> Option<String> {
+    let name = pods.iter().find(|pod| state::phase(pod) == "Running")?.name_any();
+    let tail = LogParams { tail_lines: Some(LOG_LINES), ..LogParams::default() };
+    tokio::time::timeout(LOG_TIMEOUT, context.own::<Pod>().logs(&name, &tail)).await.ok()?.ok()
 }
 
 /// `Waiting` unless a Job of this kind could start now.

@@ -2,6 +2,7 @@
 //!
 //! What a schedule creates carries its name as a label and has no owner, so it outlives the schedule.
 
+mod continuous;
 mod group_backups;
 mod snapshots;
 
@@ -34,6 +35,11 @@ const PROBLEMS_SHOWN: usize = 5;
 pub(super) async fn reconcile(watched: Arc<VolumeSchedule>, context: Arc<Context>) -> Result<Next, Error> {
     let Some(mut schedule) = context.fresh(&*watched).await? else { return Ok(None) };
     let mut status = schedule.status.clone().unwrap_or_default();
+    // An error here must not hold up the scheduled backups.
+    let shipping = continuous::reconcile(&context, &schedule).await;
+    if let Ok(continuous) = &shipping {
+        status.continuous.clone_from(continuous);
+    }
     let delay = match advance(&context, &schedule, &mut status).await {
         Ok(delay) => delay,
         Err(error @ Error::Api(_)) => return Err(error),
@@ -45,7 +51,7 @@ pub(super) async fn reconcile(watched: Arc<VolumeSchedule>, context: Arc<Context
         }
     };
     context.save(&mut schedule, &status).await?;
-    Ok(Some(delay))
+    shipping.map(|_| Some(delay))
 }
 
 /// Returns when to look again.
@@ -67,6 +73,9 @@ async fn advance(
     let times = cron(context, "schedule", &spec.schedule, since(&status.last_schedule_time))?;
     if spec.backup.is_none() && (spec.full_schedule.is_some() || spec.verify_schedule.is_some()) {
         return Err(Error::Failed(String::from("spec.fullSchedule and spec.verifySchedule need spec.backup")));
+    }
+    if spec.backup.is_none() && spec.continuous.is_some() {
+        return Err(Error::Failed(String::from("spec.continuous needs spec.backup")));
     }
     check_group(schedule)?;
     let due = |field, expression: &Option<String>, since| match expression {

@@ -1,28 +1,31 @@
-//! Deletes the Jobs and snapshots that no object needs, and releases abandoned volumes.
+//! Deletes the Jobs, workers and snapshots that no object needs, and releases abandoned volumes.
 //!
-//! Jobs, snapshots and volumes are read before their owners, so the owner of each is seen if it exists.
+//! Jobs, workers, snapshots and volumes are read before their owners, so the owner of each is seen if it exists.
 
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ballast_api::VolumeId;
-use ballast_api::control::ReplicaStatus;
 use ballast_api::control::snapshot_request::Action;
-use ballast_api::k8s::backup::extended::{VolumeBackup, VolumeRestore};
-use ballast_api::k8s::{CStorVolume, VolumeRevert};
+use ballast_api::control::{ReplicaStatus, SnapshotStatus};
+use ballast_api::k8s::backup::extended::{VolumeBackup, VolumeRestore, VolumeSchedule};
+use ballast_api::k8s::{CStorVolume, VolumeRevert, VolumeStandby};
+use ballast_api::standby::SHIPPING_PREFIX;
+use ballast_api::{SnapshotId, VolumeId};
 use ballast_kubeutil::write::is_status;
 use futures_util::future::join_all;
+use k8s_openapi::api::apps::v1::Deployment;
 use k8s_openapi::api::batch::v1::Job;
 use kube::api::ListParams;
 use kube::{Api, ResourceExt as _};
 
 use super::context::{Context, Object};
 use super::error::Error;
-use super::{RECONCILE_TIMEOUT, jobs, revert, volumes};
+use super::{RECONCILE_TIMEOUT, jobs, revert, volumes, workers};
 use crate::job::UndoStep;
 use crate::job::object::{KIND, Kind, OWNER, REQUEST};
 use crate::job::state::has_failed;
+use crate::job::worker::{STREAM, stream_of};
 use crate::model::revert::{HOLDER, is_active};
 use crate::model::{FAILED, is_finished, is_in_progress, is_purged, pending_verification, phase_of, snapshots};
 
@@ -32,6 +35,9 @@ const MIN_INTERVAL: Duration = Duration::from_secs(2);
 pub(super) async fn run(context: Arc<Context>) {
     loop {
         tokio::time::sleep(MIN_INTERVAL).await;
+        if let Ok(Err(error)) = tokio::time::timeout(RECONCILE_TIMEOUT, sweep_workers(&context)).await {
+            tracing::warn!(%error, "cannot clean up workers; will retry");
+        }
         if let Ok(Err(error)) = tokio::time::timeout(RECONCILE_TIMEOUT, sweep(&context)).await {
             tracing::warn!(%error, "cannot clean up after backups; will retry");
         }
@@ -52,9 +58,12 @@ async fn sweep(context: &Context) -> Result<(), Error> {
             jobs::delete(context, job).await?;
         }
     }
+    let workers = workers::all(context).await?;
     for (endpoint, replica) in leaders {
         let Ok(volume) = VolumeId::from_slice(&replica.volume) else { continue };
-        for snapshot in snapshots::obsolete(&replica.snapshots, &backups) {
+        let mut obsolete = snapshots::obsolete(&replica.snapshots, &backups);
+        obsolete.extend(of_ended_streams(volume, &replica.snapshots, &workers));
+        for snapshot in obsolete {
             // The base of a revert is named like the snapshot of a backup.
             if reverts.get(&snapshot.to_string()).is_some_and(|revert| !revert.is_finished()) {
                 continue;
@@ -67,6 +76,47 @@ async fn sweep(context: &Context) -> Result<(), Error> {
         }
     }
     revert::release_abandoned(context, &held, &reverts).await
+}
+
+async fn sweep_workers(context: &Context) -> Result<(), Error> {
+    let (shippers, followers): (Vec<_>, Vec<_>) =
+        workers::all(context).await?.into_iter().partition(|worker| worker.annotations().contains_key(STREAM));
+    stop_orphans::<VolumeSchedule>(context, &shippers, |schedule| schedule.spec.continuous.is_some()).await?;
+    stop_orphans::<VolumeStandby>(context, &followers, |_| true).await
+}
+
+async fn stop_orphans<K: Object>(
+    context: &Context,
+    found: &[Deployment],
+    has_workers: fn(&K) -> bool,
+) -> Result<(), Error> {
+    if found.is_empty() {
+        return Ok(());
+    }
+    let owners = Api::<K>::all(context.client.clone()).list(&ListParams::default()).await;
+    // Deleting a CRD deletes its objects.
+    let mut owners = if is_status(&owners, 404) { Vec::new() } else { owners?.items };
+    owners.retain(|owner| owner.meta().deletion_timestamp.is_none() && has_workers(owner));
+    for worker in found {
+        if owners.iter().all(|owner| owner.meta().uid.as_ref() != worker.labels().get(OWNER)) {
+            workers::stop(context, &worker.name_any()).await?;
+        }
+    }
+    Ok(())
+}
+
+fn is_for_shipping(snapshot: &SnapshotStatus) -> bool {
+    snapshot.name.starts_with(SHIPPING_PREFIX)
+}
+
+/// The snapshots of those continuous backups of a volume that no longer have a shipper.
+fn of_ended_streams(volume: VolumeId, held: &[SnapshotStatus], workers: &[Deployment]) -> Vec<SnapshotId> {
+    let live: Vec<String> =
+        workers.iter().filter_map(|worker| stream_of(worker, volume)).map(ballast_standby::stream_prefix).collect();
+    held.iter()
+        .filter(|held| is_for_shipping(held) && !live.iter().any(|prefix| held.name.starts_with(prefix)))
+        .filter_map(|held| SnapshotId::from_slice(&held.snapshot).ok())
+        .collect()
 }
 
 /// Empty until an upgrade has installed the CRD and the permission. A held volume shows that they were there.
@@ -93,7 +143,8 @@ async fn leaders_with_snapshots(context: &Context) -> Result<Vec<(String, Replic
     let mut leaders = Vec::new();
     for (status, endpoint) in join_all(calls).await.into_iter().zip(&endpoints) {
         for replica in status.map(|status| status.replicas).unwrap_or_default() {
-            if replica.is_leader() && replica.snapshots.iter().any(|held| snapshots::automatic(held).is_some()) {
+            let is_swept = |held: &SnapshotStatus| snapshots::automatic(held).is_some() || is_for_shipping(held);
+            if replica.is_leader() && replica.snapshots.iter().any(is_swept) {
                 leaders.push((endpoint.clone(), replica));
             }
         }

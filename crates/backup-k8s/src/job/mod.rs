@@ -1,17 +1,23 @@
 //! The Jobs that move data. They have no access to the Kubernetes API.
 //!
 //! A Job gets its [`Order`] as an argument and its credentials as files. It reports progress on
-//! standard output, and its [`Report`] or an error as its termination message.
+//! standard output, and its [`Report`] or an error as its termination message. A worker runs
+//! the same program, with an order that ends only with an error.
 
 pub(crate) mod object;
 mod process;
 mod report;
 mod revert;
+mod standby;
 pub(crate) mod state;
+pub(crate) mod worker;
 
 use std::collections::BTreeMap;
 
 use ballast_api::{PoolId, SnapshotId, VolumeId};
+use ballast_backup::Error;
+use ballast_rpc::Endpoint;
+use ballast_standby::Origin;
 pub use process::{Failure, run, run_order};
 pub use report::Report;
 use serde::{Deserialize, Serialize};
@@ -23,11 +29,13 @@ pub const PERMANENT_FAILURE: i32 = 3;
 
 /// Starts a line of output that ends with a percentage.
 const PROGRESS: &str = "progress: ";
+/// Starts a line of output that ends with a shipper's report, as JSON.
+const SHIPPED: &str = "shipped: ";
 
 /// What one Job does. Its JSON is a superset of a [`Task`]'s.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Order {
-    /// A revert to a snapshot and an undo have none.
+    /// A revert to a snapshot, an undo and a promotion have none.
     pub(crate) address: Option<Address>,
     /// The backup's name in the location.
     pub(crate) name: String,
@@ -68,6 +76,29 @@ pub(crate) enum Action {
         base: SnapshotId,
         step: UndoStep,
     },
+    Ship {
+        members: Vec<Shipped>,
+        stream: String,
+        interval_seconds: Option<u64>,
+    },
+    Follow {
+        members: Vec<(Replicas, Origin)>,
+        until_ms: Option<u64>,
+    },
+    /// The worker idles after its success, which [`ballast_standby::promoted`] shows.
+    Promote {
+        volumes: Vec<Replicas>,
+        until_ms: Option<u64>,
+    },
+}
+
+/// One volume of a continuous backup.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Shipped {
+    pub(crate) volume: Replicas,
+    /// Starts the names of its checkpoints.
+    pub(crate) prefix: String,
+    pub(crate) labels: BTreeMap<String, String>,
 }
 
 /// The parts of undoing a revert that need the target's certificate.
@@ -152,4 +183,14 @@ pub struct Replicas {
     pub id: VolumeId,
     /// The pools that hold its data, with their endpoints.
     pub pools: Vec<(PoolId, String)>,
+}
+
+impl Replicas {
+    pub(crate) fn endpoints(&self) -> Result<Vec<(PoolId, Endpoint)>, Error> {
+        let parse = |(pool, endpoint): &(PoolId, String)| match endpoint.parse() {
+            Ok(endpoint) => Ok((*pool, endpoint)),
+            Err(error) => Err(Error::Invalid(format!("endpoint of pool {pool}: {error}"))),
+        };
+        self.pools.iter().map(parse).collect()
+    }
 }

@@ -1,4 +1,4 @@
-//! The program in a Job's pod.
+//! The program in the pod of a Job or a worker.
 
 use std::collections::BTreeMap;
 use std::io::{self, Write as _};
@@ -6,16 +6,16 @@ use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use ballast_api::{Epoch, PoolId};
+use ballast_api::Epoch;
 use ballast_backup::{
     BackupName, CreateRequest, Damage, Error, OnProgress, Phase, Progress, Repository, RestoreOptions, Settings,
 };
 use ballast_backup_volume::{Headroom, PoolSource, Selector, VolumeSink};
 use ballast_input::text;
-use ballast_rpc::Endpoint;
 
+use super::object::Kind;
 use super::revert::{self, Outcome, Source};
-use super::{Action, Order, PROGRESS, Replicas, Report, Task};
+use super::{Action, Order, PROGRESS, Report, Task, standby};
 use crate::services::Bucket;
 
 /// How long one attempt waits for the end of an outage of the bucket.
@@ -62,6 +62,7 @@ pub async fn run_order(order: Order, secret: &Path) -> Result<Report, Failure> {
             _ = writeln!(io::stdout(), "{PROGRESS}{percent}%");
         }
     };
+    let is_worker = Kind::of(&order.action) == Kind::Worker;
     let stalled = async {
         while has_moved.swap(false, Ordering::Relaxed) {
             tokio::time::sleep(STALL_TIMEOUT).await;
@@ -71,7 +72,7 @@ pub async fn run_order(order: Order, secret: &Path) -> Result<Report, Failure> {
         result = Box::pin(work(order, bucket, &progress)) => {
             result.map_err(|error| Failure { message: redact(bucket, &error), is_permanent: !error.is_transient() })
         }
-        () = stalled => Err(transient(String::from("no progress for an hour"))),
+        () = stalled, if !is_worker => Err(transient(String::from("no progress for an hour"))),
     }
 }
 
@@ -84,17 +85,13 @@ fn read_secret(directory: &Path) -> io::Result<BTreeMap<String, Vec<u8>>> {
     text::file_names(directory)?.into_iter().filter(|name| directory.join(name).is_file()).map(read).collect()
 }
 
-fn endpoints(volume: &Replicas) -> Result<Vec<(PoolId, Endpoint)>, Error> {
-    let parse = |(pool, endpoint): &(PoolId, String)| match endpoint.parse() {
-        Ok(endpoint) => Ok((*pool, endpoint)),
-        Err(error) => Err(Error::Invalid(format!("endpoint of pool {pool}: {error}"))),
-    };
-    volume.pools.iter().map(parse).collect()
+fn required(bucket: Option<&Bucket>) -> Result<&Bucket, Error> {
+    bucket.ok_or_else(|| Error::Invalid(String::from("the task has no location")))
 }
 
 /// The location and the name of the order's backup.
 fn stored(bucket: Option<&Bucket>, name: &str) -> Result<(Settings, BackupName), Error> {
-    let mut settings = bucket.ok_or_else(|| Error::Invalid(String::from("the task has no location")))?.settings()?;
+    let mut settings = required(bucket)?.settings()?;
     settings.retry_for = Some(RETRY_FOR);
     Ok((settings, name.parse()?))
 }
@@ -105,8 +102,20 @@ async fn work(order: Order, bucket: Option<&Bucket>, progress: OnProgress<'_>) -
         if error.is_transient() { of_volume(error) } else { Error::Invalid(error.to_string()) }
     };
     match order.action {
+        Action::Ship { members, stream, interval_seconds } => {
+            let Err(error) = standby::ship(required(bucket)?, members, stream, interval_seconds).await;
+            Err(error)
+        }
+        Action::Follow { members, until_ms } => {
+            let Err(error) = standby::follow(required(bucket)?, members, until_ms).await;
+            Err(error)
+        }
+        Action::Promote { volumes, until_ms } => {
+            let Err(error) = standby::promote(&volumes, until_ms).await;
+            Err(error)
+        }
         Action::Undo { volume, base, step } => {
-            revert::undo(volume.id, endpoints(&volume)?, base, step, progress).await.map_err(of_revert)?;
+            revert::undo(volume.id, volume.endpoints()?, base, step, progress).await.map_err(of_revert)?;
             Ok(Report::default())
         }
         Action::Revert { volume, base, snapshot, epoch, headroom } => {
@@ -115,7 +124,7 @@ async fn work(order: Order, bucket: Option<&Bucket>, progress: OnProgress<'_>) -
                 Some(snapshot) => Source::Snapshot(snapshot),
                 None => stored(bucket, &order.name).map(|(settings, name)| Source::Backup(settings.into(), name))?,
             };
-            match revert::run(volume.id, endpoints(&volume)?, base, Epoch(epoch), source, headroom, progress).await {
+            match revert::run(volume.id, volume.endpoints()?, base, Epoch(epoch), source, headroom, progress).await {
                 Ok(Outcome::Reverted) => Ok(Report::default()),
                 Ok(Outcome::Cancelled(error)) => Ok(Report::cancelled(&redact(bucket, &error))),
                 Err(error) => Err(of_revert(error)),
@@ -124,7 +133,7 @@ async fn work(order: Order, bucket: Option<&Bucket>, progress: OnProgress<'_>) -
         Action::Backup { volume, snapshot, labels, full } => {
             let (settings, name) = stored(bucket, &order.name)?;
             let repository = Repository::open_or_init(&settings).await?;
-            let pools = endpoints(&volume)?.into_iter().map(|(_, endpoint)| endpoint).collect();
+            let pools = volume.endpoints()?.into_iter().map(|(_, endpoint)| endpoint).collect();
             let source = PoolSource::open(volume.id, Selector::Id(snapshot), pools).await.map_err(of_volume)?;
             let backup = repository.create(&CreateRequest { name, labels, full }, &source, progress).await?.backup;
             let incremental = backup.base_snapshot_id.is_some();
@@ -135,7 +144,7 @@ async fn work(order: Order, bucket: Option<&Bucket>, progress: OnProgress<'_>) -
             let (settings, name) = stored(bucket, &order.name)?;
             let repository = Repository::open(&settings).await?;
             let backup = repository.describe(&name).await?;
-            let sink = VolumeSink::resume(volume.id, &backup.snapshot, endpoints(&volume)?).await.map_err(of_volume)?;
+            let sink = VolumeSink::resume(volume.id, &backup.snapshot, volume.endpoints()?).await.map_err(of_volume)?;
             let mut options = RestoreOptions::default();
             options.skip_damaged = skip_damaged;
             let report = repository.restore_with(&backup, &sink, &options, progress).await?;

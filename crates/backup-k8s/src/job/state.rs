@@ -1,12 +1,14 @@
-//! What Jobs and their pods say, and which may start or must go. Pure functions.
+//! What Jobs, workers and their pods say, and which may start or must go. Pure functions.
 
 use jiff::{SignedDuration, Timestamp};
+use k8s_openapi::api::apps::v1::Deployment;
 use k8s_openapi::api::batch::v1::{Job, JobCondition};
 use k8s_openapi::api::core::v1::{ContainerState, Pod};
 use kube::ResourceExt as _;
 
 use super::object::{KIND, Kind, NAMESPACE, VOLUME};
-use super::{PROGRESS, Report};
+use super::worker::DIGEST;
+use super::{PROGRESS, Report, SHIPPED};
 use crate::model::created;
 
 /// The most Jobs that run at a time in each queue: restores, reverts, verifications, and backups with purges.
@@ -18,6 +20,8 @@ const MAX_WITH_OVERTAKING: usize = 2 * AT_A_TIME;
 const START_GRACE: SignedDuration = SignedDuration::from_mins(2);
 /// A Job fails if a pod has not started in this time.
 const START_DEADLINE: SignedDuration = SignedDuration::from_mins(30);
+/// A pod that outlasts its grace period by this much is taken to be on a dead node.
+const STOP_TIMEOUT: SignedDuration = SignedDuration::from_secs(15);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum State {
@@ -45,8 +49,8 @@ fn container(pod: &Pod) -> Option<&ContainerState> {
     pod.status.as_ref()?.container_statuses.as_ref()?.first()?.state.as_ref()
 }
 
-fn error(pod: &Pod) -> Option<String> {
-    let end = container(pod)?.terminated.as_ref().filter(|end| end.exit_code != 0)?;
+fn error(state: &ContainerState) -> Option<String> {
+    let end = state.terminated.as_ref().filter(|end| end.exit_code != 0)?;
     let message = end.message.as_deref().map(str::trim).filter(|message| !message.is_empty());
     let reason = || format!("{} (exit code {})", end.reason.as_deref().unwrap_or("Error"), end.exit_code);
     Some(message.map_or_else(reason, str::to_owned))
@@ -65,7 +69,7 @@ fn hindrance(pod: &Pod) -> Option<String> {
 pub(crate) fn state(job: &Job, pods: &[Pod], now: Timestamp) -> State {
     let mut newest_first: Vec<&Pod> = pods.iter().collect();
     newest_first.sort_by_key(|pod| std::cmp::Reverse(created(*pod)));
-    let last_error = newest_first.iter().find_map(|pod| error(pod));
+    let last_error = newest_first.iter().find_map(|pod| error(container(pod)?));
     if let Some(failed) = condition(job, "Failed") {
         let message = last_error.or_else(|| failed.message.clone());
         return State::Failed(message.unwrap_or_else(|| format!("Job {} failed", job.name_any())));
@@ -96,6 +100,35 @@ pub(crate) fn percent(log: &str) -> Option<i64> {
     log.lines().rev().find_map(parse).map(|percent| i64::from(percent.min(100)))
 }
 
+/// The last report in the end of a shipper's log.
+pub(crate) fn shipped(log: &str) -> Option<ballast_standby::Report> {
+    log.lines().rev().find_map(|line| serde_json::from_str(line.strip_prefix(SHIPPED)?).ok())
+}
+
+/// Whether to stop waiting for a worker's pod. The pools fence one that still runs.
+pub(crate) fn has_stopped(pod: &Pod, now: Timestamp) -> bool {
+    matches!(phase(pod), "Succeeded" | "Failed")
+        || pod.metadata.deletion_timestamp.as_ref().is_some_and(|due| now.duration_since(due.0) > STOP_TIMEOUT)
+}
+
+/// Why a worker's current order is not being carried out.
+pub(crate) fn worker_problem(worker: &Deployment, pods: &[Pod]) -> Option<String> {
+    let is_current = |pod: &&Pod| {
+        pod.metadata.deletion_timestamp.is_none() && pod.annotations().get(DIGEST) == worker.annotations().get(DIGEST)
+    };
+    let Some(pod) = pods.iter().filter(is_current).max_by_key(|pod| created(*pod)) else {
+        let mut conditions = worker.status.as_ref()?.conditions.iter().flatten();
+        let refusal = conditions.find(|condition| condition.type_.as_deref() == Some("ReplicaFailure"))?;
+        return Some(format!("Deployment {} has no pod: {}", worker.name_any(), refusal.message.as_ref()?));
+    };
+    if container(pod).is_some_and(|state| state.running.is_some()) {
+        return None;
+    }
+    let previous = || error(pod.status.as_ref()?.container_statuses.as_ref()?.first()?.last_state.as_ref()?);
+    let last_error = container(pod).and_then(error).or_else(previous);
+    last_error.map(|error| format!("retrying after an error: {error}")).or_else(|| hindrance(pod))
+}
+
 /// Why a new Job must wait, given all that exist.
 pub(crate) fn queued(kind: Kind, (namespace, volume): (&str, &str), jobs: &[Job], now: Timestamp) -> Option<String> {
     let has = |job: &Job, key: &str, value: &str| job.labels().get(key).is_some_and(|found| found == value);
@@ -108,7 +141,7 @@ pub(crate) fn queued(kind: Kind, (namespace, volume): (&str, &str), jobs: &[Job]
         Kind::Backup => is(job, Kind::Verify) || is(job, Kind::Revert),
         Kind::Verify => is(job, Kind::Backup) || is(job, Kind::Revert),
         Kind::Revert => is(job, Kind::Backup) || is(job, Kind::Verify),
-        Kind::Restore | Kind::Purge => false,
+        Kind::Restore | Kind::Purge | Kind::Worker => false,
     };
     if let Some(job) = active().find(|job| has(job, VOLUME, volume) && is_own(job) && !can_share(job)) {
         return Some(format!("waiting for Job {} of the same volume", job.name_any()));
@@ -116,7 +149,7 @@ pub(crate) fn queued(kind: Kind, (namespace, volume): (&str, &str), jobs: &[Job]
 
     let shares_queue = |job: &Job| match kind {
         Kind::Backup | Kind::Purge => is(job, Kind::Backup) || is(job, Kind::Purge),
-        Kind::Restore | Kind::Verify | Kind::Revert => is(job, kind),
+        Kind::Restore | Kind::Verify | Kind::Revert | Kind::Worker => is(job, kind),
     };
     let is_running =
         |job: &Job| job.status.as_ref().and_then(|status| status.ready) > Some(0) || age(job) < START_GRACE;
@@ -177,6 +210,28 @@ mod tests {
             State::Active("pod p has not started: ErrImagePull".into())
         );
         assert_eq!(percent("progress: 7%\nprogress: 9%\nWARN slow\nprogress: 1"), Some(9));
+    }
+
+    #[test]
+    fn a_worker_is_explained_by_the_pod_of_its_current_order() {
+        let mut crashed = json!(pod("Running", json!({"waiting": {"reason": "CrashLoopBackOff"}})));
+        crashed["status"]["containerStatuses"][0]["lastState"] =
+            json!({"terminated": {"exitCode": 3, "message": "not a standby"}});
+        let pods: [Pod; 1] = [from_value(crashed).unwrap()];
+        let mut worker = Deployment::default();
+        assert_eq!(worker_problem(&worker, &pods).unwrap(), "retrying after an error: not a standby");
+        worker.annotations_mut().insert(DIGEST.into(), "newer".into());
+        assert_eq!(worker_problem(&worker, &pods), None);
+        let log = "shipped: {\"instant_ms\":1}\nshipped: {\"instant_ms\":2}\nWARN slow\nshipped: {\"inst";
+        assert_eq!(shipped(log).unwrap().instant_ms, Some(2));
+    }
+
+    #[test]
+    fn a_pod_on_a_dead_node_does_not_delay_a_stop_for_ever() {
+        let mut pod = pod("Running", json!({"running": {}}));
+        assert!(!has_stopped(&pod, minutes(2)));
+        pod.metadata.deletion_timestamp = from_value(json!("1970-01-01T00:01:00Z")).unwrap();
+        assert_eq!([1, 2].map(|at| has_stopped(&pod, minutes(at))), [false, true]);
     }
 
     #[test]
