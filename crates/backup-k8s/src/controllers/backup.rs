@@ -10,8 +10,8 @@ use std::sync::Arc;
 
 use ballast_api::control::snapshot_request;
 use ballast_api::k8s::CStorVolume;
-use ballast_api::k8s::backup::RESTORING;
 use ballast_api::k8s::backup::extended::{GROUP, GROUP_PENDING, VolumeBackup, VolumeBackupStatus};
+use ballast_api::k8s::backup::{RESTORING, SCHEDULE};
 use ballast_api::{BLOCK_SIZE, SnapshotId};
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
@@ -28,8 +28,8 @@ use crate::job::object::{Kind, NewJob};
 use crate::job::state::{State, has_failed};
 use crate::model::revert::is_incomplete;
 use crate::model::{
-    COMPLETED, FAILED, PENDING, PURGING, RUNNING, claim, created, is_finished, is_in_progress, is_purged, names,
-    pending_verification, rfc3339,
+    COMPLETED, FAILED, PENDING, PURGING, RUNNING, claim, created, is_finished, is_in_progress, is_purged, metadata,
+    names, pending_verification, rfc3339,
 };
 
 /// A backup fails if its snapshot cannot be taken within this time.
@@ -122,7 +122,12 @@ async fn advance(context: &Context, backup: &mut VolumeBackup, status: &mut Volu
     // Without its Secret the pod would never start.
     context.bucket(&location).await?;
     let (claim, Bound { persistent, volume }) = source(context, backup, status).await?;
-    let labels = claim::describe(&claim, &persistent, &volume);
+    let mut labels = claim::describe(&claim, &persistent, &volume);
+    labels.extend(group_label(backup));
+    if let Some(count) = labels.get(metadata::OMITTED) {
+        let note = format!("{count} labels of PVC {} do not fit into the backup", backup.spec.claim_name);
+        context.events.warning(&*backup, "LabelsOmitted", &note).await;
+    }
     let (volume, full) = (volumes::replicas(context, &volume).await?, backup.spec.full == Some(true));
     let job = NewJob {
         location: Some(&location.spec),
@@ -137,6 +142,11 @@ async fn advance(context: &Context, backup: &mut VolumeBackup, status: &mut Volu
     jobs::start(context, job, BTreeMap::new()).await?;
     (status.phase, status.message) = (RUNNING.to_owned(), String::new());
     Ok(())
+}
+
+fn group_label(backup: &VolumeBackup) -> Option<(String, String)> {
+    let (members, _attempt) = backup.annotations().get(GROUP)?.split_once('/')?;
+    Some(claim::group_label(backup.labels().get(SCHEDULE)?, members.parse().ok()?))
 }
 
 /// The PVC and its volume, which must be the recorded one if there is one.

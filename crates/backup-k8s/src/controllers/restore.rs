@@ -13,25 +13,26 @@ use ballast_api::k8s::backup::RESTORING;
 use ballast_api::k8s::backup::extended::{VolumeBackupLocation, VolumeRestore, VolumeRestoreStatus};
 use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
-use k8s_openapi::api::storage::v1::StorageClass;
+use kube::ResourceExt as _;
 use kube::api::{Patch, PatchParams, PostParams};
-use kube::{Api, ResourceExt as _};
 use serde_json::json;
 
 use super::context::{Context, Object};
 use super::error::Error;
-use super::{LATER, Next, SOON, jobs, velero, volumes};
+use super::{LATER, Next, SOON, binding, jobs, velero, volumes};
 use crate::job::object::{Kind, NewJob};
 use crate::job::state::State;
 use crate::job::{Action, Report};
 use crate::model::claim::{self, CONTENT, Stored};
-use crate::model::{COMPLETED, FAILED, PENDING, RUNNING, access, is_finished, rfc3339};
+use crate::model::{COMPLETED, FAILED, PENDING, RUNNING, access, is_finished, populate, rfc3339};
 
 /// Annotation on a VolumeBackupLocation: its Block backups may be restored as Filesystem.
 const ALLOW_MODE_CHANGE: &str = "openebs.io/allow-volume-mode-change";
 
 pub(super) async fn reconcile(watched: Arc<VolumeRestore>, context: Arc<Context>) -> Result<Next, Error> {
-    let has_work = |restore: &VolumeRestore| !restore.status.as_ref().is_some_and(|status| is_finished(&status.phase));
+    let has_work = |restore: &VolumeRestore| {
+        !populate::starts_empty(restore) && !restore.status.as_ref().is_some_and(|status| is_finished(&status.phase))
+    };
     let fresh = if has_work(&watched) { context.fresh(&*watched).await? } else { None };
     let Some(mut restore) = fresh.filter(has_work) else { return Ok(None) };
     let mut status = restore.status.clone().unwrap_or_default();
@@ -75,7 +76,13 @@ async fn advance(
     let claim = ensure_claim(context, restore, status).await?;
     let name = claim.name_any();
     let volume = match volumes::bound(context, &claim).await {
-        Err(Error::Waiting(reason)) => return Err(Error::Waiting(format!("{reason}; see its events"))),
+        Err(Error::Waiting(reason)) => {
+            // A namespace is restored before its pods exist.
+            if restore.spec.restore_metadata == Some(true) {
+                binding::bind(context, &claim).await?;
+            }
+            return Err(Error::Waiting(format!("{reason}; see its events")));
+        }
         bound => bound?.volume,
     };
     status.volume = volume.name_any();
@@ -137,18 +144,15 @@ async fn ensure_claim(
     velero::check_not_restored(&*restore)?;
     let claim = match existing {
         Some(claim) if is_held(&claim, restore) => claim,
+        _ if populate::is_populator(restore) => return Err(Error::Waiting(format!("PVC {name} is not created yet"))),
         Some(claim) if claim.metadata.deletion_timestamp.is_some() => {
             return Err(Error::Waiting(format!("an earlier PVC {name} is still being deleted")));
         }
         Some(_) => return Err(Error::Failed(format!("PVC {name} already exists; a restore never overwrites one"))),
         None => {
             let (location, stored) = find(context, restore).await?;
-            let class_name = claim::class_name(restore, &stored)?;
-            // Listing keeps a name from the bucket out of the request's path.
-            let classes = Api::<StorageClass>::all(context.client.clone()).list(&Default::default()).await?;
-            let class = classes.iter().find(|class| class.name_any() == class_name);
-            let class = class.ok_or_else(|| Error::Blocked(format!("StorageClass {class_name} does not exist")))?;
-            let claim = claim::for_restore(restore, &stored, class)?;
+            let class = binding::class(context, claim::class_name(restore, &stored)?).await?;
+            let claim = claim::for_restore(restore, &stored, &class)?;
             check_mode(&location, &stored, &claim)?;
             claims.create(&PostParams::default(), &claim).await?
         }
@@ -173,7 +177,11 @@ async fn find(context: &Context, restore: &VolumeRestore) -> Result<(VolumeBacku
 }
 
 /// The kernel and fsck trust a file system's image, so only an administrator may let tenants supply one.
-fn check_mode(location: &VolumeBackupLocation, stored: &Stored, claim: &PersistentVolumeClaim) -> Result<(), Error> {
+pub(super) fn check_mode(
+    location: &VolumeBackupLocation,
+    stored: &Stored,
+    claim: &PersistentVolumeClaim,
+) -> Result<(), Error> {
     let is_allowed = location.annotations().get(ALLOW_MODE_CHANGE).is_some_and(|value| value == "true");
     if claim::mounts_raw_data(stored, claim) && !is_allowed {
         return Err(Error::Blocked(format!(

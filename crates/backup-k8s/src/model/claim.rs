@@ -7,6 +7,7 @@ use ballast_api::k8s::backup::extended::VolumeRestore;
 use ballast_api::k8s::records::is_set;
 use ballast_api::k8s::{CStorVolume, labels, quantity};
 use ballast_api::size::exact_quantity;
+use ballast_backup::BackupInfo;
 use ballast_input::{fold, text};
 use k8s_openapi::api::core::v1::{
     PersistentVolume, PersistentVolumeClaim, PersistentVolumeClaimSpec, VolumeResourceRequirements,
@@ -16,11 +17,15 @@ use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use kube::ResourceExt as _;
 use kube::api::ObjectMeta;
 
-const CSI_DRIVER: &str = "cstor.csi.openebs.io";
+use super::metadata;
+
+pub(crate) const CSI_DRIVER: &str = "cstor.csi.openebs.io";
 const IN_TREE_PROVISIONER: &str = "openebs.io/provisioner-iscsi";
 const DEFAULT_FILE_SYSTEM: &str = "ext4";
-const FILESYSTEM: &str = "Filesystem";
+pub(crate) const FILESYSTEM: &str = "Filesystem";
 const BLOCK: &str = "Block";
+/// Annotation without which a PVC of a WaitForFirstConsumer class is not provisioned.
+pub(crate) const SELECTED_NODE: &str = "volume.kubernetes.io/selected-node";
 
 /// The CSI driver's annotations on a CStorVolume: whether it may be formatted, and whether it uses LUKS.
 pub(crate) const CONTENT: &str = "openebs.io/content";
@@ -30,15 +35,19 @@ const LUKS: &str = "openebs.io/encrypted";
 pub(crate) const PERIODS: &str = "openebs.io/revert-periods";
 
 /// The labels of a stored backup. Backups outlive releases, so these never change.
-mod key {
-    pub(super) const NAMESPACE: &str = "namespace";
-    pub(super) const CLAIM: &str = "pvc";
-    pub(super) const CLASS: &str = "storageClass";
-    pub(super) const MODE: &str = "volumeMode";
+pub(crate) mod key {
+    pub(crate) const NAMESPACE: &str = "namespace";
+    pub(crate) const CLAIM: &str = "pvc";
+    pub(crate) const CLASS: &str = "storageClass";
+    pub(crate) const MODE: &str = "volumeMode";
     pub(super) const ACCESS: &str = "accessModes";
     pub(super) const FILE_SYSTEM: &str = "fsType";
     pub(super) const LUKS: &str = "luks";
     pub(super) const UNUSED: &str = "unused";
+    pub(super) const ATTRIBUTES_CLASS: &str = "attributesClass";
+    pub(super) const REQUESTED_SIZE: &str = "requestedSize";
+    /// `SCHEDULE/MEMBERS`, or empty outside a group. Earlier releases did not write it.
+    pub(crate) const GROUP: &str = "group";
 }
 
 /// A complete backup in a location.
@@ -52,8 +61,14 @@ pub struct Stored {
     pub labels: BTreeMap<String, String>,
 }
 
+impl From<&BackupInfo> for Stored {
+    fn from(backup: &BackupInfo) -> Self {
+        Self { size: backup.snapshot.size, uploaded: backup.uploaded_bytes, labels: backup.labels.clone() }
+    }
+}
+
 impl Stored {
-    fn label(&self, key: &str) -> Option<&str> {
+    pub(crate) fn label(&self, key: &str) -> Option<&str> {
         self.labels.get(key).map(String::as_str)
     }
 
@@ -152,8 +167,37 @@ pub(crate) fn describe(
         (key::FILE_SYSTEM, file_system),
         (key::LUKS, Some(is_set(volume, LUKS).to_string())),
         (key::UNUSED, Some(unused.to_string())),
+        (key::ATTRIBUTES_CLASS, wanted.volume_attributes_class_name.filter(|name| !name.is_empty())),
+        (key::REQUESTED_SIZE, requested_size(claim).map(str::to_owned)),
+        (key::GROUP, Some(String::new())),
     ];
-    labels.into_iter().filter_map(|(key, value)| Some((key.to_owned(), value?))).collect()
+    let labels = labels.into_iter().filter_map(|(key, value)| Some((key.to_owned(), value?)));
+    labels.filter(|(_, value)| value.len() <= metadata::MAX_VALUE).chain(metadata::record(claim)).collect()
+}
+
+/// The label of each backup of a group. It replaces an empty one in the result of [`describe`].
+pub(crate) fn group_label(schedule: &str, members: usize) -> (String, String) {
+    (key::GROUP.to_owned(), format!("{schedule}/{members}"))
+}
+
+/// The arguments of [`group_label`], from its value.
+pub(crate) fn parse_group(label: &str) -> Option<(&str, usize)> {
+    let (schedule, members) = label.rsplit_once('/')?;
+    Some((schedule, members.parse().ok()?))
+}
+
+pub(crate) fn requested_size(claim: &PersistentVolumeClaim) -> Option<&str> {
+    Some(claim.spec.as_ref()?.resources.as_ref()?.requests.as_ref()?.get("storage")?.0.as_str())
+}
+
+/// Whether a request of `size` gets a volume that is large enough. The CSI driver rounds up to whole GiB.
+pub(crate) fn holds(size: &str, class: &StorageClass, stored: &Stored) -> bool {
+    let unit = if class.provisioner == CSI_DRIVER { 1 << 30 } else { ballast_api::BLOCK_SIZE as u64 };
+    quantity::parse_bytes(size).is_ok_and(|bytes| bytes.div_ceil(unit) >= stored.size.div_ceil(unit))
+}
+
+pub(crate) fn waits_for_consumer(class: &StorageClass) -> bool {
+    class.volume_binding_mode.as_deref() == Some("WaitForFirstConsumer")
 }
 
 pub(crate) fn class_name<'a>(restore: &'a VolumeRestore, stored: &'a Stored) -> Result<&'a str, Mismatch> {
@@ -178,15 +222,21 @@ pub(crate) fn for_restore(
         return Err(Mismatch::Mode);
     }
     check_class(class, stored, mode)?;
+    let with_metadata = spec.restore_metadata == Some(true);
+    let recorded = |key: &str| if with_metadata { stored.label(key).map(str::to_owned) } else { None };
     let size = match &spec.size {
         Some(size) if quantity::parse_bytes(size)? < stored.size => return Err(Mismatch::TooSmall(stored.size)),
         Some(size) => size.trim().to_owned(),
-        None => exact_quantity(stored.size),
+        // A manifest with the original request could not be applied to a PVC that requests more.
+        None => recorded(key::REQUESTED_SIZE)
+            .filter(|size| holds(size, class, stored))
+            .unwrap_or_else(|| exact_quantity(stored.size)),
     };
     // Only the CSI driver has shared modes, and they mean different things for a device and a file system.
     let keeps_access = stored.label(key::MODE) == Some(mode) && class.provisioner == CSI_DRIVER;
     let access = stored.label(key::ACCESS).filter(|_| keeps_access).unwrap_or("ReadWriteOnce");
-    Ok(PersistentVolumeClaim {
+    let attributes_class = if class.provisioner == CSI_DRIVER { recorded(key::ATTRIBUTES_CLASS) } else { None };
+    let mut claim = PersistentVolumeClaim {
         metadata: ObjectMeta {
             name: Some(spec.claim_name.clone()),
             namespace: restore.namespace(),
@@ -201,15 +251,20 @@ pub(crate) fn for_restore(
                 limits: None,
             }),
             storage_class_name: Some(class.name_any()),
+            volume_attributes_class_name: attributes_class,
             volume_mode: Some(mode.to_owned()),
             ..PersistentVolumeClaimSpec::default()
         }),
         status: None,
-    })
+    };
+    if with_metadata {
+        metadata::apply(&stored.labels, &mut claim);
+    }
+    Ok(claim)
 }
 
 /// Refuses a class whose volumes could not be mounted after the restore.
-fn check_class(class: &StorageClass, stored: &Stored, mode: &str) -> Result<(), Mismatch> {
+pub(crate) fn check_class(class: &StorageClass, stored: &Stored, mode: &str) -> Result<(), Mismatch> {
     let is_csi = class.provisioner == CSI_DRIVER;
     if !is_csi && class.provisioner != IN_TREE_PROVISIONER {
         return Err(Mismatch::ForeignClass(class.name_any()));
@@ -265,6 +320,46 @@ mod tests {
             "storageClassName": "fast", "volumeMode": "Block",
         });
         assert_eq!(restore(&backup("Block", "", json!({})), None, json!({"fsType": "xfs"})), Ok(wanted));
+    }
+
+    /// A backup of a PVC with this metadata, and the PVC that `restoreMetadata` creates from it.
+    fn round_trip(metadata: Value, request: &str) -> (Stored, Value) {
+        let spec = json!({"volumeAttributesClassName": "gold", "resources": {"requests": {"storage": request}}});
+        let claim = from_value(json!({"metadata": metadata, "spec": spec})).unwrap();
+        let volume = CStorVolume::new("pvc-1", CStorVolumeSpec::default());
+        let labels = describe(&claim, &PersistentVolume::default(), &volume);
+        let stored = Stored { size: 3 << 30, uploaded: 0, labels };
+        let mut restore = VolumeRestore::new("r", VolumeRestoreSpec::default().into());
+        restore.spec.claim_labels.insert("tier".into(), "new".into());
+        let class = from_value(json!({"metadata": {"name": "fast"}, "provisioner": CSI_DRIVER})).unwrap();
+        assert_eq!(for_restore(&restore, &stored, &class).unwrap().labels().len(), 1);
+        restore.spec.restore_metadata = Some(true);
+        let claim = json!(for_restore(&restore, &stored, &class).unwrap());
+        (stored, claim)
+    }
+
+    #[test]
+    fn metadata_returns_on_request_and_never_becomes_a_label_of_the_backup() {
+        let labels = json!({"pvc": "other", "ballast.content": "", "tier": "old", "openebs.io/standby": "s"});
+        let annotations = json!({"meta.helm.sh/release-name": "shop", "note": "private"});
+        let (stored, claim) = round_trip(json!({"name": "db", "labels": labels, "annotations": annotations}), "3G");
+        assert_eq!([stored.label("pvc"), stored.label("ballast.content")], [Some("db"), None]);
+        assert_eq!(claim["metadata"]["labels"], json!({"pvc": "other", "ballast.content": "", "tier": "new"}));
+        assert_eq!(claim["metadata"]["annotations"], json!({"meta.helm.sh/release-name": "shop", RESTORING: ""}));
+        assert_eq!(claim["spec"]["volumeAttributesClassName"], "gold");
+        assert_eq!(claim["spec"]["resources"]["requests"]["storage"], "3G");
+        assert_eq!(round_trip(json!({}), "1Gi").1["spec"]["resources"]["requests"]["storage"], "3Gi");
+    }
+
+    #[test]
+    fn oversize_metadata_is_cut_to_the_limits_of_the_repository() {
+        let mut labels: BTreeMap<_, _> = (0..500).map(|index| (format!("a{index}"), "v".repeat(63))).collect();
+        labels.insert(labels::TARGET_AFFINITY.to_owned(), "v".repeat(63));
+        let annotations = json!({"meta.helm.sh/release-name": "x".repeat(2000)});
+        let (stored, claim) = round_trip(json!({"labels": labels, "annotations": annotations}), "3Gi");
+        assert!(stored.labels.len() <= 60 && stored.labels.values().all(|value| value.len() <= 1024));
+        assert!(stored.label(metadata::OMITTED).is_some());
+        assert!(claim["metadata"]["labels"][labels::TARGET_AFFINITY].is_string());
     }
 
     #[test]

@@ -2,7 +2,11 @@
 
 pub(crate) mod access;
 pub(crate) mod claim;
+pub(crate) mod latest;
+pub(crate) mod metadata;
 pub(crate) mod names;
+pub(crate) mod origin;
+pub(crate) mod populate;
 pub(crate) mod revert;
 pub(crate) mod schedule;
 pub(crate) mod snapshots;
