@@ -208,7 +208,7 @@ pub(crate) fn find<'a>(choices: &'a Choices, name: &str) -> Result<Option<&'a La
 
 #[cfg(test)]
 mod tests {
-    use ballast_backup::SnapshotInfo;
+    use ballast_backup::volume::SnapshotInfo;
     use jiff::Timestamp;
 
     use super::*;

@@ -178,6 +178,7 @@ async fn a_restore_with_metadata_needs_no_pod() {
     let stored = world.back_up("first").await;
     add_late_class(&world);
     world.add::<Node>("", "a", json!({}));
+    world.data().needs_node = true;
     let spec = json!({
         "claimName": "copy", "location": "s3", "storedName": stored, "storageClassName": "late", "restoreMetadata": true,
     });
