@@ -3,7 +3,8 @@
 //! ```text
 //! DIR/backups/history.json   completed backups, for display; the repository is the authority
 //! DIR/backups/NAME.lock      held while a command backs up, restores or reverts the volume NAME
-//! DIR/restores/UUID          exists while the volume's restore is incomplete; holds the backup's name
+//! DIR/backups/NAME.TASK.lock held during a search, shipping, following, a drill or a promotion
+//! DIR/restores/UUID          exists while the volume's restore is incomplete; holds the backup's name, or `standby:`
 //! ```
 //! The restore markers are not in the registry, because losing that must not expose a partial volume.
 
@@ -119,16 +120,26 @@ pub struct VolumeLock {
 
 /// Locks a volume name. `None`: another command holds the lock.
 pub fn try_lock(dir: &DataDir, volume: &VolumeName) -> io::Result<Option<VolumeLock>> {
-    try_lock_file(open_lock(dir, volume.as_str())?)
+    try_lock_file(open_lock(dir, volume.as_str())?, FlockOperation::NonBlockingLockExclusive)
 }
 
 /// Like [`try_lock`], but it excludes only other searches of the volume's history.
 pub fn try_lock_search(dir: &DataDir, volume: &VolumeName) -> io::Result<Option<VolumeLock>> {
-    try_lock_file(open_lock(dir, &format!("{volume}.search"))?)
+    try_lock_task(dir, volume, "search")
 }
 
-fn try_lock_file(file: File) -> io::Result<Option<VolumeLock>> {
-    match flock(&file, FlockOperation::NonBlockingLockExclusive) {
+/// Like [`try_lock`], but it excludes only commands with the same `task`, which is part of a file's name.
+pub fn try_lock_task(dir: &DataDir, volume: &VolumeName, task: &str) -> io::Result<Option<VolumeLock>> {
+    try_lock_file(open_lock(dir, &format!("{volume}.{task}"))?, FlockOperation::NonBlockingLockExclusive)
+}
+
+/// A shared lock, which conflicts only with [`try_lock_task`].
+pub fn try_share_task(dir: &DataDir, volume: &VolumeName, task: &str) -> io::Result<Option<VolumeLock>> {
+    try_lock_file(open_lock(dir, &format!("{volume}.{task}"))?, FlockOperation::NonBlockingLockShared)
+}
+
+fn try_lock_file(file: File, operation: FlockOperation) -> io::Result<Option<VolumeLock>> {
+    match flock(&file, operation) {
         Ok(()) => Ok(Some(VolumeLock { _file: file })),
         Err(rustix::io::Errno::WOULDBLOCK) => Ok(None),
         Err(errno) => Err(errno.into()),
@@ -157,6 +168,14 @@ pub(crate) fn write_synced(path: &Path, bytes: &[u8]) -> io::Result<()> {
 pub fn is_restoring(dir: &DataDir, volume: VolumeId, backup: &str) -> bool {
     fs::read(RestoreMarker::of(dir, volume).file).is_ok_and(|name| name == backup.as_bytes())
 }
+
+/// Whether the volume is known to be a standby.
+pub fn is_standby(dir: &DataDir, volume: VolumeId) -> bool {
+    is_restoring(dir, volume, STANDBY)
+}
+
+/// The marker of a standby volume.
+pub(crate) const STANDBY: &str = "standby:";
 
 /// Starts the marker of an image's import, followed by its path. No backup's name has a colon.
 pub(crate) const IMAGE_PREFIX: &str = "image:";
@@ -194,6 +213,13 @@ impl RestoreMarker {
     /// After an error the state is unknown, so the volume must be neither served nor replaced.
     pub(crate) fn is_set(&self) -> io::Result<bool> {
         self.file.try_exists()
+    }
+
+    pub(crate) fn is_standby(&self) -> io::Result<bool> {
+        match fs::read(&self.file) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
+            content => Ok(content? == STANDBY.as_bytes()),
+        }
     }
 
     /// The name of the backup, for messages.

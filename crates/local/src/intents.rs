@@ -1,10 +1,11 @@
-//! Files that record unfinished reverts, searches and group snapshots, and the volumes' protocols.
+//! Files that record unfinished reverts, searches and group snapshots, the volumes' protocols, and standbys.
 //!
 //! ```text
 //! DIR/reverts/UUID          exists while the volume's revert is unfinished
 //! DIR/searches/UUID         the id of the clone that a search of the volume is checking
 //! DIR/groups/pending.json   the snapshots of unfinished or failed groups, and those that only start a clone
 //! DIR/protocols/UUID        the volume's protocol, unless it is iSCSI
+//! DIR/standbys/UUID         the group, source and stage of a volume that is or was a standby
 //! ```
 //! They are not in the registry, because losing that must not expose partial data or rename a volume.
 
@@ -20,6 +21,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::backups::{create_directory, write_synced};
 use crate::datadir::DataDir;
+use crate::standby::StandbyRecord;
 
 /// An unfinished revert.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -107,6 +109,11 @@ pub(crate) fn search(dir: &DataDir, volume: VolumeId) -> IntentFile<Option<Volum
 
 pub(crate) fn frontend(dir: &DataDir, volume: VolumeId) -> IntentFile<Frontend> {
     IntentFile::new(dir, "protocols", &volume.to_string())
+}
+
+/// A damaged file has no record.
+pub(crate) fn standby(dir: &DataDir, volume: VolumeId) -> IntentFile<Option<StandbyRecord>> {
+    IntentFile::new(dir, "standbys", &volume.to_string())
 }
 
 pub(crate) fn pending_snapshots(dir: &DataDir) -> IntentFile<Vec<PendingSnapshot>> {

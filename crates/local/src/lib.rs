@@ -10,6 +10,7 @@
 //! intents                   the records of unfinished reverts and group snapshots, and of protocols
 //! backups                   the backup history, and the markers of incomplete restores
 //! datadir, rpc, parent      the data directory, gRPC clients, the parent-death signal
+//! standby                   the records of standby volumes, as plain data
 //! report, names, size       plain data
 //! ```
 //!
@@ -25,5 +26,6 @@ pub mod protocol;
 pub mod report;
 pub mod rpc;
 pub mod size;
+pub mod standby;
 pub mod supervisor;
 pub mod up;

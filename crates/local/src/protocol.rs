@@ -8,6 +8,7 @@
 //! The version changes when an old program would misinterpret a new one, and both ends report a
 //! mismatch. The mode of `DIR/run` (0700) controls access.
 
+mod standby;
 mod undo;
 
 use std::io;
@@ -22,6 +23,7 @@ use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::{UnixListener, UnixStream};
 
+pub use self::standby::{begin_standby, clone_standby, placements, set_standby_stage};
 pub use self::undo::{
     before_revert, begin_revert, begin_revert_to, clone_at, delete_search_clone, detailed_status, finish_revert,
     freeze_history, group_snapshot, roll_back_revert, set_rewind, snapshot_at, timeline,
@@ -460,9 +462,10 @@ async fn serve_connection(stream: UnixStream, mut slot: Slot, cluster: Arc<Clust
     }
     slot.set_trusted();
     // A change continues if the client disconnects, because this task reads nothing more.
-    let response = match (decode(&line), decode(&line), decode(&line)) {
+    let response = match (decode(&line), decode(&line), decode(&line), decode(&line)) {
         (Ok(request), ..) => encode(&handle(request, &cluster).await),
-        (_, Ok(request), _) => encode(&handle_private(request, &cluster).await),
+        (_, Ok(request), ..) => encode(&handle_private(request, &cluster).await),
+        (.., Ok(request), _) => encode(&standby::handle(request, &cluster).await),
         (.., Ok(request)) => encode(&undo::handle(request, &cluster).await),
         (Err(error), ..) => encode(&Response::Failed { message: error.to_string() }),
     };

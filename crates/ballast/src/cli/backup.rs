@@ -29,6 +29,10 @@ pub(crate) enum BackupCommand {
     Restore(RestoreArgs),
     /// Delete backups; the others stay restorable
     Delete(LocalDeleteArgs),
+    /// Upload changes every few seconds until interrupted, for a standby at another site
+    Ship(ShipArgs),
+    /// Delete the hidden snapshots that shipping has left; the backups are kept
+    Unship(UnshipArgs),
 }
 
 #[derive(Debug, Args)]
@@ -82,6 +86,32 @@ pub(crate) struct RestoreArgs {
 pub(crate) struct LocalDeleteArgs {
     #[command(flatten)]
     pub(crate) delete: DeleteArgs,
+    #[command(flatten)]
+    pub(crate) dir: DataDirArg,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct ShipArgs {
+    /// Volume name; several volumes are a group, and show one instant
+    #[arg(required = true, value_name = "VOLUME")]
+    pub(crate) volumes: Vec<VolumeName>,
+    /// Time between uploads
+    #[arg(long, value_name = "SECONDS", default_value_t = 5, value_parser = clap::value_parser!(u64).range(1..=3600))]
+    pub(crate) interval: u64,
+    /// Time between checkpoints
+    #[arg(long, hide = true, value_name = "SECONDS", value_parser = clap::value_parser!(u64).range(2..))]
+    pub(crate) checkpoint_interval: Option<u64>,
+    #[command(flatten)]
+    pub(crate) repository: RepositoryArgs,
+    #[command(flatten)]
+    pub(crate) dir: DataDirArg,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct UnshipArgs {
+    /// Volume name
+    #[arg(required = true, value_name = "VOLUME")]
+    pub(crate) volumes: Vec<VolumeName>,
     #[command(flatten)]
     pub(crate) dir: DataDirArg,
 }

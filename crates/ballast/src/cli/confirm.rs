@@ -14,6 +14,7 @@ type Rule = fn(&ArgMatches) -> Option<String>;
 fn rule(path: &str) -> Option<Rule> {
     let rule: Rule = match path {
         "ballast backup delete" => |args| Some(format!("Delete backup {}?", value(args, "names"))),
+        "ballast standby promote" => promote_local,
         "ballast volume snapshot delete" => delete_snapshot,
         "ballast volume snapshot rollback" => rollback,
         "ballast volume set" => disable_rewind,
@@ -25,6 +26,12 @@ fn rule(path: &str) -> Option<Rule> {
         _ => return None,
     };
     Some(rule)
+}
+
+fn promote_local(args: &ArgMatches) -> Option<String> {
+    let state =
+        if args.get_flag("rewound") { "discard what is newer than its rewind" } else { "serve its newest state" };
+    Some(format!("End the standby of {} for good, and {state}?", value(args, "name")))
 }
 
 fn delete_snapshot(args: &ArgMatches) -> Option<String> {
@@ -103,6 +110,7 @@ mod tests {
     fn only_commands_that_discard_data_ask() {
         for line in [
             "backup delete other db -r backups",
+            "standby promote db --rewound",
             "volume snapshot delete db monday",
             "volume snapshot rollback db monday",
             "volume set db --rewind-window off",

@@ -22,6 +22,7 @@ mod pool;
 pub(crate) mod repository;
 pub(crate) mod revert;
 pub(crate) mod rewind;
+pub(crate) mod standby;
 mod target;
 mod typed;
 mod up;
@@ -98,6 +99,9 @@ pub(crate) enum Command {
     Volume(VolumeCommand),
     /// Back up volumes to S3 or a directory, and restore them
     Backup(backup::BackupArgs),
+    /// Follow another site's backups, and take over from it
+    #[command(subcommand)]
+    Standby(standby::StandbyCommand),
     /// Serve a read-only web dashboard for the local cluster
     Dashboard(dashboard::DashboardArgs),
     /// Print a shell completion script

@@ -4,6 +4,7 @@ mod access;
 mod address;
 mod backup;
 mod completions;
+mod continuous;
 mod dashboard;
 mod exporter;
 #[cfg(feature = "kubernetes")]
@@ -22,6 +23,7 @@ mod repair;
 mod rewind;
 mod salvage;
 mod snapshot;
+mod standby;
 mod stats;
 mod target_serve;
 mod up;
@@ -44,6 +46,8 @@ pub(crate) fn run(cli: Cli) -> anyhow::Result<()> {
             "info,openraft=error"
         }
         Command::Kubernetes(command) => kubernetes::log_filter(command),
+        // These print each problem once. The log would repeat it with every retry.
+        Command::Backup(_) | Command::Standby(_) => "warn,ballast_standby=error",
         _ => "warn",
     };
     logging::start(cli.log_level.as_deref(), cli.log_format, default)?;
@@ -92,6 +96,7 @@ pub(crate) fn run(cli: Cli) -> anyhow::Result<()> {
         Command::Volume(VolumeCommand::Delete(args)) => small_runtime(volume::delete(args)),
         Command::Target(TargetCommand::Serve(args)) => big_runtime(args.runtime, target_serve::run(args)),
         Command::Backup(args) => backup::run(args),
+        Command::Standby(command) => standby::run(command),
         Command::Dashboard(args) => dashboard::run(args),
         Command::Completions(args) => completions::run(args),
         Command::Kubernetes(command) => kubernetes::run(command),

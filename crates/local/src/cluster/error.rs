@@ -141,6 +141,12 @@ pub enum SnapshotError {
     /// A clone or backup of the snapshot would present partial data as complete.
     #[error("the restore of volume {0} is incomplete; finish it before taking a snapshot")]
     Restoring(VolumeName),
+    /// A standby may be between two states, and only its follower may change it.
+    #[error("volume {0} is a standby; promote it first, or clone it with `ballast standby drill {0}`")]
+    Standby(VolumeName),
+    /// A snapshot with this name would be hidden, and could be deleted automatically.
+    #[error("the snapshot name {0} is reserved for standbys and continuous backups; choose another name")]
+    Reserved(String),
     /// A partly restored volume has no state worth reverting.
     #[error("the restore of volume {0} is incomplete; finish it before reverting the volume")]
     RevertOfPartialRestore(VolumeName),

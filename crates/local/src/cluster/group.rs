@@ -109,10 +109,9 @@ impl Cluster {
         scans: &[(PoolScan, PoolStatus)],
         pending: &[PendingSnapshot],
     ) -> Result<Member, VolumeError> {
-        let id = self.ready_volume(volume)?.id;
-        if self.is_restoring(id) {
-            return Err(SnapshotError::Restoring(volume.clone()).into());
-        }
+        let record = self.ready_volume(volume)?;
+        self.check_new_snapshot(&record, name)?;
+        let id = record.id;
         if self.is_reverting(id) {
             return Err(SnapshotError::Reverting(volume.clone()).into());
         }

@@ -25,6 +25,7 @@ mod rewind;
 mod salvage;
 mod scrub;
 mod snapshots;
+mod standby;
 mod status;
 mod tasks;
 mod verify;

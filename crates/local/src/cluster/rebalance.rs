@@ -183,9 +183,10 @@ impl Rebalancer {
 
 impl Cluster {
     /// Whether a backup or restore may be in progress. It knows only the pools that it started with,
-    /// so no replica may move.
+    /// so no replica may move. A follower or a shipper restarts by itself.
     fn is_being_copied(&self, volume: &Volume) -> bool {
-        self.is_restoring(volume.id) || !matches!(backups::try_lock(&self.dir, &volume.name), Ok(Some(_)))
+        let is_restoring = self.is_restoring(volume.id) && !backups::is_standby(&self.dir, volume.id);
+        is_restoring || !matches!(backups::try_lock(&self.dir, &volume.name), Ok(Some(_)))
     }
 
     /// Records the move and adds its destination, unless the volume has changed since it was `seen`.

@@ -9,11 +9,11 @@ use std::io;
 
 use ballast_api::{Frontend, PoolId, VolumeId};
 
-use super::error::VolumeError;
-use super::model::Phase;
+use super::error::{SnapshotError, VolumeError};
+use super::model::{Phase, Volume};
 use super::volumes::NewVolume;
 use super::{Cluster, Location};
-use crate::backups::{IMAGE_PREFIX, RestoreMarker};
+use crate::backups::{IMAGE_PREFIX, RestoreMarker, is_standby};
 use crate::report::{VolumeReport, VolumeState};
 
 #[derive(Debug, thiserror::Error)]
@@ -38,6 +38,7 @@ impl Cluster {
         let earlier = self.table.borrow().by_name(&new.name).cloned();
         if let Some(earlier) = earlier
             && RestoreMarker::of(&self.dir, earlier.id).is_set()?
+            && !RestoreMarker::of(&self.dir, earlier.id).is_standby()?
         {
             self.delete(earlier).await?;
         }
@@ -61,15 +62,23 @@ impl Cluster {
         Ok(self.push_volumes_or_retry().await)
     }
 
-    /// Whether the volume may hold a partial restore.
+    /// Whether the volume may hold a partial restore. That includes a standby.
     pub(super) fn is_restoring(&self, id: VolumeId) -> bool {
         RestoreMarker::of(&self.dir, id).is_set().unwrap_or(true)
+    }
+
+    pub(super) fn refuse_standby(&self, volume: &Volume) -> Result<(), SnapshotError> {
+        if is_standby(&self.dir, volume.id) { Err(SnapshotError::Standby(volume.name.clone())) } else { Ok(()) }
     }
 
     /// Explains why a partially restored volume is offline.
     pub(super) fn with_restore(&self, id: VolumeId, report: VolumeReport) -> VolumeReport {
         if !self.is_restoring(id) {
             return report;
+        }
+        if is_standby(&self.dir, id) {
+            let detail = format!("a standby, see `ballast standby status {}`; {}", report.name, report.detail);
+            return VolumeReport { state: VolumeState::Offline, detail, ..report };
         }
         let backup = RestoreMarker::of(&self.dir, id).backup();
         let work = match backup.strip_prefix(IMAGE_PREFIX) {

@@ -29,6 +29,7 @@ impl Cluster {
     ) -> Result<String, VolumeError> {
         let _change = self.changes.lock().await;
         let volume = self.ready_volume(name)?;
+        self.refuse_standby(&volume)?;
         if self.is_restoring(volume.id) {
             return Err(SnapshotError::RevertOfPartialRestore(name.clone()).into());
         }

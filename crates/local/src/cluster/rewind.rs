@@ -46,6 +46,7 @@ impl Cluster {
         with_retries(move || async move {
             let _change = self.changes.lock().await;
             let volume = self.ready_volume(name)?;
+            self.refuse_standby(&volume)?;
             let scans = self.scan().await;
             let leader = leader_among(scans.iter().map(|(scan, status)| (scan.pool, status)), volume.id);
             let (_, leader) = leader.ok_or_else(|| VolumeError::NoLeader { name: name.clone() })?;
@@ -84,9 +85,7 @@ impl Cluster {
         time_s: u64,
     ) -> Result<(), VolumeError> {
         let volume = known.volume.name.clone();
-        if self.is_restoring(known.volume.id) {
-            return Err(SnapshotError::Restoring(volume).into());
-        }
+        self.check_new_snapshot(&known.volume, name)?;
         if self.revert_intent(known.volume.id)?.is_some_and(|revert| time_s > revert.began_s) {
             return Err(SnapshotError::Reverting(volume).into());
         }

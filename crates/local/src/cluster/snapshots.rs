@@ -7,12 +7,14 @@ use std::time::Duration;
 
 use ballast_api::control::snapshot_request::Action;
 use ballast_api::control::{ReplicaStatus, SnapshotStatus, SnapshotUsageReply, VolumeRef};
+use ballast_api::standby::is_internal;
 use ballast_api::{BLOCK_SIZE, Frontend, ReplicaId, ReplicaRole, SnapshotId, VolumeId};
 
 use super::error::{SnapshotError, VolumeError};
 use super::leader::{Change, leader_among};
 use super::model::{Member, Origin, Phase, RepairState, Volume};
 use super::{Cluster, Location};
+use crate::backups::is_standby;
 use crate::names::VolumeName;
 use crate::report::SnapshotReport;
 
@@ -63,14 +65,14 @@ impl Cluster {
         volume.ok_or_else(|| VolumeError::NotFound(name.clone()))
     }
 
-    /// The snapshots that the volume's leader reports, without those of incomplete groups.
+    /// The snapshots that the volume's leader reports, without internal ones and those of incomplete groups.
     pub(crate) async fn snapshots(&self, name: &VolumeName) -> Result<Snapshots, VolumeError> {
         let volume = self.ready_volume(name)?;
         let scans = self.scan().await;
         let leader = leader_among(scans.iter().map(|(scan, status)| (scan.pool, status)), volume.id);
         let (_, leader) = leader.ok_or_else(|| VolumeError::NoLeader { name: name.clone() })?;
         let (mut list, pending) = (leader.snapshots.clone(), self.pending_snapshots()?);
-        list.retain(|snapshot| !pending.iter().any(|one| one.is(snapshot)));
+        list.retain(|snapshot| !is_internal(&snapshot.name) && !pending.iter().any(|one| one.is(snapshot)));
         Ok(Snapshots { volume, list, has_window: leader.rewind.is_some() })
     }
 
@@ -84,7 +86,8 @@ impl Cluster {
                 VolumeRef { volume: known.volume.id.to_bytes(), pool: member.pool.to_bytes(), ..VolumeRef::default() };
             // All replicas have the same snapshots, but a lagging replica may lack the newest.
             if let Ok(found) = node.rpc.snapshot_usage(volume).await {
-                let is_complete = found.snapshots.len() == known.list.len();
+                let is_complete =
+                    known.list.iter().all(|one| found.snapshots.iter().any(|usage| usage.snapshot == one.snapshot));
                 usage = Some(found);
                 if is_complete {
                     break;
@@ -94,13 +97,20 @@ impl Cluster {
         Ok(known.reports(usage.as_ref()))
     }
 
+    /// Refuses a reserved name, and a volume that is still being filled.
+    pub(super) fn check_new_snapshot(&self, volume: &Volume, name: &str) -> Result<(), SnapshotError> {
+        self.refuse_standby(volume)?;
+        if self.is_restoring(volume.id) {
+            return Err(SnapshotError::Restoring(volume.name.clone()));
+        }
+        if is_internal(name) { Err(SnapshotError::Reserved(name.to_owned())) } else { Ok(()) }
+    }
+
     /// Takes a snapshot through the volume's leader.
     pub(crate) async fn take_snapshot(&self, volume: &VolumeName, name: String) -> Result<(), VolumeError> {
         let _change = self.changes.lock().await;
         let known = self.snapshots(volume).await?;
-        if self.is_restoring(known.volume.id) {
-            return Err(SnapshotError::Restoring(volume.clone()).into());
-        }
+        self.check_new_snapshot(&known.volume, &name)?;
         if self.revert_intent(known.volume.id)?.is_some_and(|revert| revert.before != name) {
             return Err(SnapshotError::Reverting(volume.clone()).into());
         }
@@ -139,6 +149,7 @@ impl Cluster {
     ) -> Result<(), VolumeError> {
         let change = self.changes.lock().await;
         let known = self.snapshots(volume).await?;
+        self.refuse_standby(&known.volume)?;
         let (at, id) = known.find(name)?;
         if self.is_reverting(known.volume.id) {
             return Err(SnapshotError::Reverting(volume.clone()).into());
@@ -165,7 +176,8 @@ impl Cluster {
     /// Pushes the volume table, in which the caller has closed the volume, and fails if it has
     /// sessions.
     pub(super) async fn ensure_unused(&self, volume: &Volume) -> Result<(), VolumeError> {
-        if self.revert_intent(volume.id)?.is_some() || self.served_frontend(volume.id)?.is_none() {
+        let is_withheld = is_standby(&self.dir, volume.id) || self.revert_intent(volume.id)?.is_some();
+        if is_withheld || self.served_frontend(volume.id)?.is_none() {
             // No target has it.
             return Ok(());
         }

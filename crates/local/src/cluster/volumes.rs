@@ -238,6 +238,9 @@ impl Cluster {
         if let Err(error) = self.record_frontend(id, Frontend::default()).await {
             tracing::debug!(volume = %id, %error, "cannot remove the protocol record of a deleted volume");
         }
+        if let Err(error) = self.record_standby(id, None).await {
+            tracing::debug!(volume = %id, %error, "cannot remove the standby record of a deleted volume");
+        }
         if let Err(error) = self.record_search(id, None).await {
             tracing::debug!(volume = %id, %error, "cannot remove the search record of a deleted volume");
         }

@@ -15,10 +15,14 @@ use serde::Serialize;
 
 use super::list::printable;
 use super::local::LocalVolume;
-use super::plan::{Automatic, Known, default_name};
+use super::plan::{Automatic, Known, checkpoint_prefix, default_name};
 use super::progress::Bar;
 use crate::cli::backup::CreateArgs;
 use crate::output::show;
+
+/// The base may be a shipper's snapshot, and vanish during the upload. At most two of those precede the backup's own
+/// snapshot, so the last attempt builds on the previous backup of this command.
+const RETRIES_BESIDE_A_SHIPPER: u32 = 2;
 
 /// `--output json`
 #[derive(Serialize)]
@@ -86,7 +90,8 @@ pub(super) async fn run(args: CreateArgs) -> anyhow::Result<()> {
         };
         created.push(session.back_up(name, snapshot, args.full && created.is_empty()).await?);
     }
-    for stale in session.known.iter().filter(|known| !known.is_complete) {
+    let checkpoints = checkpoint_prefix(args.volume.as_str());
+    for stale in session.known.iter().filter(|known| !known.is_complete && !known.name.starts_with(&checkpoints)) {
         tracing::warn!("backup {0} is incomplete; resume it with --name {0}, or delete it", stale.name);
     }
     let followed_by = created.get(1).map(|current| &current.backup);
@@ -143,7 +148,15 @@ impl Session {
         let source = source.with_volume_name(self.volume.name.to_string());
         let request = CreateRequest { full, ..CreateRequest::new(name) };
         let bar = Bar::new();
-        let created = self.repository.create(&request, &source, &|progress| bar.update(progress)).await;
+        let checkpoints = checkpoint_prefix(self.volume.name.as_str());
+        let is_shipped = self.known.iter().any(|known| known.name.starts_with(&checkpoints));
+        let mut retries = if is_shipped { RETRIES_BESIDE_A_SHIPPER } else { 0 };
+        let created = loop {
+            match self.repository.create(&request, &source, &|progress| bar.update(progress)).await {
+                Err(Error::Volume(_)) if retries > 0 => retries -= 1,
+                result => break result,
+            }
+        };
         drop(bar);
         let created = created?;
 
@@ -178,7 +191,7 @@ pub(super) fn find(volume: &LocalVolume, snapshots: &[SnapshotReport], name: &st
 }
 
 /// The repository's tag, and then those that earlier releases gave other spellings of its address.
-fn repository_tags(settings: &Settings, written: &str) -> Vec<String> {
+pub(super) fn repository_tags(settings: &Settings, written: &str) -> Vec<String> {
     let location = settings.location.to_string();
     // Two services may have buckets of the same name, so the endpoint counts too.
     let endpoint = settings.endpoint.as_deref().unwrap_or_default().trim_end_matches('/');

@@ -29,13 +29,24 @@ fn unexpected<T>(response: &Response) -> anyhow::Result<T> {
     bail!("unexpected response from `ballast up` ({response:?}); use the same version for both")
 }
 
+pub(super) fn refuse_standby(dir: &DataDir, name: &VolumeName, id: VolumeId) -> anyhow::Result<()> {
+    if backups::is_standby(dir, id) {
+        let status = crate::output::command(dir, &format!("standby status {name}"));
+        bail!("volume {name} is a standby, and cannot be copied, reverted or replaced; see `{status}`");
+    }
+    Ok(())
+}
+
 impl LocalVolume {
-    /// Fails unless the cluster runs. The volume need not exist.
+    /// Fails unless the cluster runs. The volume need not exist, and must not be a standby.
     pub(super) async fn lock(dir: DataDir, name: VolumeName) -> anyhow::Result<Self> {
         let status = match ask(&dir, &Request::Status).await? {
             Response::Status(status) => status,
             other => return unexpected(&other),
         };
+        if let Some(volume) = status.volumes.iter().find(|volume| volume.name == name.as_str()) {
+            refuse_standby(&dir, &name, volume.id.parse()?)?;
+        }
         let lock = backups::try_lock(&dir, &name)
             .map_err(|error| anyhow!("cannot lock volume {name} in {}: {error}", dir.root().display()))?
             .ok_or_else(|| {

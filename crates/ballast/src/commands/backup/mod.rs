@@ -10,6 +10,7 @@ mod plan;
 mod progress;
 mod restore;
 mod revert;
+mod ship;
 mod verify;
 
 use anyhow::{anyhow, ensure};
@@ -20,8 +21,8 @@ use ballast_local::protocol::RevertSource;
 
 pub(super) use self::import::import;
 pub(super) use self::revert::{revert, rewind};
-use crate::cli::VolumeExportArgs;
 use crate::cli::backup::{BackupArgs, BackupCommand, LocalDeleteArgs};
+use crate::cli::{DataDirArg, VolumeExportArgs};
 use crate::output::command;
 
 /// Transfers and checksums run on these. More would only add to the memory use.
@@ -32,14 +33,24 @@ pub(super) fn runtime() -> std::io::Result<tokio::runtime::Runtime> {
 }
 
 pub(super) fn run(args: BackupArgs) -> anyhow::Result<()> {
-    let runtime = runtime()?;
     match *args.command {
-        BackupCommand::Create(args) => runtime.block_on(create::run(args)),
-        BackupCommand::List(args) => runtime.block_on(list::run(args)),
-        BackupCommand::Verify(args) => runtime.block_on(verify::run(args)),
-        BackupCommand::Restore(args) => runtime.block_on(restore::run(args)),
-        BackupCommand::Delete(args) => runtime.block_on(delete_and_forget(args)),
+        BackupCommand::Create(args) => runtime()?.block_on(create::run(args)),
+        BackupCommand::List(args) => runtime()?.block_on(list::run(args)),
+        BackupCommand::Verify(args) => runtime()?.block_on(verify::run(args)),
+        BackupCommand::Restore(args) => runtime()?.block_on(restore::run(args)),
+        BackupCommand::Delete(args) => runtime()?.block_on(delete_and_forget(args)),
+        BackupCommand::Ship(args) => run_within(args.dir.clone(), ship::ship(args)),
+        BackupCommand::Unship(args) => run_within(args.dir.clone(), ship::unship(args)),
     }
+}
+
+/// Runs a command that may abandon a transfer, and completes the commands that its error suggests.
+pub(super) fn run_within(dir: DataDirArg, work: impl Future<Output = anyhow::Result<()>>) -> anyhow::Result<()> {
+    let runtime = runtime()?;
+    let result = super::within(dir, || runtime.block_on(work));
+    // A read of a share that is down may never return.
+    runtime.shutdown_background();
+    result
 }
 
 pub(super) fn export(args: VolumeExportArgs) -> anyhow::Result<()> {

@@ -75,6 +75,11 @@ impl Automatic {
     }
 }
 
+/// Starts the names of the backups that `ballast backup ship` creates, resumes and expires.
+pub(super) fn checkpoint_prefix(volume: &str) -> String {
+    format!("{volume}.ship.")
+}
+
 /// `VOLUME-YYYYMMDD-HHMMSS`, with a number after it if that is taken.
 pub(super) fn default_name(volume: &str, now: Timestamp, is_taken: impl Fn(&str) -> bool) -> String {
     let plain = format!("{volume}-{}", now.strftime("%Y%m%d-%H%M%S"));
