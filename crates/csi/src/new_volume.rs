@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use ballast_api::k8s::backup::RESTORING;
 use ballast_api::k8s::config::Config;
 use ballast_api::k8s::labels;
+use ballast_api::k8s::standby::STANDBY;
 use ballast_api::k8s::volume::{AntiAffinity, CStorVolume, CStorVolumeSpec};
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::ResourceExt as _;
@@ -86,6 +87,7 @@ fn add_claim(volume: &mut CStorVolume, claim: &PersistentVolumeClaim) {
         labels::PREFERRED_REPLICA_ANTI_AFFINITY,
         labels::TARGET_AFFINITY,
         labels::STS_TARGET_AFFINITY,
+        STANDBY,
     ] {
         if let Some(value) = claim.labels().get(label) {
             volume.labels_mut().insert(label.to_owned(), value.clone());

@@ -197,6 +197,7 @@ async fn run_controllers(
         _ = futures_util::future::join4(clusters, claims, pools, volumes) => {}
         () = rebalance::run(&context) => {}
         () = volumes::history::run(&context) => {}
+        () = volumes::kept::run(&context) => {}
         () = volumes::triggers::run(&context) => {}
         () = failover => {}
         // Reconciliations in flight get time to finish, but are safe to abandon.

@@ -1,5 +1,6 @@
 //! Volume sizes, expansion and free space.
 
+use ballast_api::k8s::backup::RESTORING;
 use ballast_api::k8s::class::csi::Parameters;
 use ballast_api::k8s::{CStorPool, labels};
 use kube::ResourceExt as _;
@@ -51,18 +52,19 @@ pub(super) async fn expand(
         Ok(())
     });
     raise.await?;
-    let (capacity_bytes, is_served) = retry(|| async {
+    let (capacity_bytes, node_expansion_required) = retry(|| async {
         let volume = cluster.live(name).await?;
         let actual = volume.status.as_ref().map_or(0, |status| bytes(&status.capacity));
         if actual < size {
             return Err(waiting(&volume, "is still expanding"));
         }
         share::check_expanded(&volume, size)?;
-        Ok((actual, share::is_served(&volume)?))
+        // Raw block volumes need the node too, because its kernel must rescan the disk.
+        // No node has a standby, and the first one to stage it expands its file system.
+        Ok((actual, !share::is_served(&volume)? && !volume.annotations().contains_key(RESTORING)))
     })
     .await?;
-    // Raw block volumes need the node too, because its kernel must rescan the disk.
-    Ok(ControllerExpandVolumeResponse { capacity_bytes, node_expansion_required: !is_served })
+    Ok(ControllerExpandVolumeResponse { capacity_bytes, node_expansion_required })
 }
 
 /// How much data one new volume could hold: the least free space among the pools that it would need.

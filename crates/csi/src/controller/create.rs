@@ -3,10 +3,13 @@
 //! The provisioner treats most error codes as "nothing was created". So everything that can be
 //! refused is checked first, and later failures are UNAVAILABLE, which it retries.
 
+use ballast_api::SnapshotId;
+use ballast_api::k8s::backup::RESTORING;
 use ballast_api::k8s::class::csi::{Attributes, KNOWN, Parameters, check_locality};
 use ballast_api::k8s::config::{Config, DATA_LOCALITY, MAX_IOPS, MAX_MIB_PER_SECOND, TRIM_INTERVAL_DAYS, check, typed};
 use ballast_api::k8s::policy::{CStorVolumePolicy, CStorVolumePolicySpec};
 use ballast_api::k8s::records::{Origin, Placement, REQUIRE_ATTACHMENT, Record as _, is_set};
+use ballast_api::k8s::standby::DRILL_SNAPSHOT;
 use ballast_api::k8s::{CStorVolume, labels};
 use k8s_openapi::api::core::v1::{Node, PersistentVolumeClaim};
 use kube::api::PostParams;
@@ -20,7 +23,7 @@ use super::records::{
     CLONE_PREFIX, LUKS, SnapshotRecord, SnapshotState, Snapshots, Taken, bytes, check_name, is_formed, is_live,
     read_or_empty, split_snapshot_handle, volume_handle, volume_id,
 };
-use super::{delete, list, pools, snapshots};
+use super::{delete, keep, list, pools, snapshots};
 use crate::capability::{Capability, missing};
 use crate::content::{self, Content};
 use crate::identity::{DRIVER, TOPOLOGY_NODE};
@@ -72,7 +75,7 @@ fn check_compatible(
     let Volume { volume_id, capacity_bytes, content_source, .. } = list::describe(existing)?;
     let range = request.capacity_range.unwrap_or_default();
     let difference = if !is_live(existing) {
-        return Err(Status::aborted(format!("an earlier volume {volume_id} still has snapshots")));
+        return Err(Status::aborted(format!("an earlier volume {volume_id} is kept for its snapshots or an undelete")));
     } else if capacity_bytes < range.required_bytes || (range.limit_bytes > 0 && capacity_bytes > range.limit_bytes) {
         "capacity_range"
     } else if content_source != request.volume_content_source {
@@ -141,6 +144,9 @@ async fn create_object(
         provisioner: DRIVER,
     }
     .build();
+    if let Some(claim) = &claim {
+        keep::note_labels(&mut volume, claim);
+    }
     if placement != Placement::default() {
         placement.write(&mut volume);
     }
@@ -173,6 +179,8 @@ async fn create_object(
             None => temporary_snapshot(cluster, parent, name, range).await?,
         };
         origin.write(&mut volume);
+        // A clone is whole, even if its PVC was copied from a standby's.
+        volume.annotations_mut().remove(RESTORING);
         volume.spec.capacity = quantity(size_for(range, taken.bytes)?);
         // The snapshot of a volume that no pod ever had may hold an unfinished mkfs, but no data.
         content = if taken.used { Content::Used } else { Content::Formatting };
@@ -205,7 +213,14 @@ async fn temporary_snapshot(
 ) -> Result<(Origin, Taken), Status> {
     let object = cluster.live(parent).await?;
     size_for(range, bytes(&object.spec.capacity))?;
-    let (snapshot, taken) = snapshots::take(cluster, parent, &format!("{CLONE_PREFIX}{clone}"), None).await?;
+    let (snapshot, taken) = match object.annotations().get(DRILL_SNAPSHOT) {
+        // A standby's present content may be part of a backup. Its controller owns this snapshot of a whole one.
+        Some(text) if object.annotations().contains_key(RESTORING) => {
+            let id = text.parse::<SnapshotId>().map_err(|_| no_snapshot(text))?;
+            (id, snapshots::look_up(cluster, &object, text, id).await?)
+        }
+        _ => snapshots::take(cluster, parent, &format!("{CLONE_PREFIX}{clone}"), None).await?,
+    };
     Ok((Origin { source: parent.to_owned(), volume: volume_id(&object)?, snapshot }, taken))
 }
 

@@ -1,20 +1,22 @@
 //! Deletion. Snapshots live in their volume's replicas, so a deleted volume keeps its CStorVolume
-//! until its last snapshot is gone.
+//! until its last snapshot is gone, and for as long as it can be undeleted.
 
 use ballast_api::k8s::CStorVolume;
 use ballast_api::k8s::records::{Origin, SNAPSHOTS_ONLY};
+use ballast_api::k8s::undelete::KEPT;
 use kube::ResourceExt as _;
 use kube::api::{DeleteParams, Preconditions};
 use tonic::Status;
 
 use super::cluster::{Cluster, api_error, get, retry};
 use super::records::{CLONE_PREFIX, Published, Snapshots, is_live, read, read_or_empty, split_snapshot_handle};
-use super::{share, snapshots};
+use super::{keep, share, snapshots};
 
 pub(super) async fn volume(cluster: &Cluster, name: &str) -> Result<(), Status> {
     let lock = cluster.lock(name).await;
     let Some(volume) = get(&cluster.volumes, name).await? else { return Ok(()) };
     if is_live(&volume) {
+        let kept = keep::record(cluster, &volume).await?.map(|kept| serde_json::json!(kept).to_string());
         // Left behind by clones whose creation was abandoned.
         for snapshot in read_or_empty::<Snapshots>(&volume)?.0.into_keys() {
             if snapshot.starts_with(CLONE_PREFIX) {
@@ -27,6 +29,9 @@ pub(super) async fn volume(cluster: &Cluster, name: &str) -> Result<(), Status> 
                 return Err(Status::failed_precondition(format!("volume {name} is still published to node {node}")));
             }
             volume.annotations_mut().insert(SNAPSHOTS_ONLY.to_owned(), "true".to_owned());
+            if let Some(kept) = &kept {
+                volume.annotations_mut().insert(KEPT.to_owned(), kept.clone());
+            }
             Ok(())
         });
         retire.await?;
@@ -65,7 +70,8 @@ async fn remove_and_collect(cluster: &Cluster, source: &str, name: &str) -> Resu
 pub(super) async fn collect(cluster: &Cluster, name: &str) -> Result<(), Status> {
     retry(|| async {
         let Some(volume) = cluster.find(name).await? else { return Ok(()) };
-        if is_live(&volume) || !read_or_empty::<Snapshots>(&volume)?.0.is_empty() {
+        let is_kept = volume.annotations().contains_key(KEPT);
+        if is_live(&volume) || is_kept || !read_or_empty::<Snapshots>(&volume)?.0.is_empty() {
             return Ok(());
         }
         let unchanged = Preconditions { uid: volume.uid(), resource_version: volume.resource_version() };

@@ -15,6 +15,7 @@ mod freezing;
 mod group_service;
 mod groups;
 mod instant;
+mod keep;
 mod list;
 mod modify;
 mod pools;

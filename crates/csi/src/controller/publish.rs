@@ -18,7 +18,7 @@ use tonic::{Code, Status};
 
 use super::cluster::{Cluster, get, retry, waiting};
 use super::records::{Publication, Published, check_attachable, check_present, read, read_or_empty, volume_id};
-use super::share;
+use super::{keep, share};
 use crate::attachment::{Attachment, CHAP_USER_PREFIX};
 use crate::capability::{Capability, required};
 use crate::proto::{ControllerPublishVolumeRequest, ControllerUnpublishVolumeRequest};
@@ -52,6 +52,9 @@ async fn attach(cluster: &Cluster, name: &str, node: &str, wanted: &Publication)
     let (volume, mut secrets) = retry(|| enforce(cluster, name)).await?;
     let chap_secret =
         secrets.remove(&chap_user).ok_or_else(|| Status::aborted("the volume was unpublished concurrently"))?;
+    if let Err(error) = keep::refresh_labels(cluster, &volume).await {
+        tracing::warn!(volume = name, %error, "cannot record the PVC's labels for an undelete");
+    }
     let is_nvme = frontend::current(&volume) == Frontend::Nvme;
     Ok(Attachment {
         portal: target(&volume, if is_nvme { nvme::PORT } else { labels::ISCSI_PORT })?,

@@ -99,7 +99,8 @@ pub(super) fn is_live(volume: &CStorVolume) -> bool {
 pub(super) fn check_restored(volume: &CStorVolume) -> Result<(), Status> {
     if volume.annotations().contains_key(RESTORING) {
         let name = volume.name_any();
-        return Err(Status::failed_precondition(format!("the VolumeRestore of volume {name} has not completed")));
+        let message = format!("volume {name} awaits the end of its VolumeRestore or the promotion of its standby");
+        return Err(Status::failed_precondition(message));
     }
     Ok(())
 }

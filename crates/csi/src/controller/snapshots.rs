@@ -126,6 +126,25 @@ async fn request(cluster: &Cluster, source: &str, name: &str, record: &SnapshotR
     cluster.data_plane.snapshot_at(&cluster.leader(&object).await?, request).await
 }
 
+/// Asks the volume's leader for a snapshot, which is assumed to hold data.
+pub(super) async fn look_up(
+    cluster: &Cluster,
+    object: &CStorVolume,
+    name: &str,
+    id: SnapshotId,
+) -> Result<Taken, Status> {
+    let (leader, volume, id) = (cluster.leader(object).await?, volume_id(object)?, id.to_bytes());
+    let replicas = cluster.data_plane.pool_status(&leader).await?.replicas;
+    let own = replicas.into_iter().filter(|replica| replica.volume == volume.to_bytes());
+    let held = own.flat_map(|replica| replica.snapshots).find(|held| held.snapshot == id && held.blocks > 0);
+    let held = held.ok_or_else(|| Status::unavailable(format!("the leader does not list snapshot {name:?} yet")))?;
+    Ok(Taken {
+        bytes: (held.blocks * BLOCK_SIZE as u64).cast_signed(),
+        unix_ms: held.taken_ms.cast_signed(),
+        used: true,
+    })
+}
+
 /// Marks a snapshot that the pools have taken as ready.
 pub(super) async fn finish(
     cluster: &Cluster,
@@ -135,16 +154,11 @@ pub(super) async fn finish(
 ) -> Result<Taken, Status> {
     let taken = retry(|| async {
         let object = existing(cluster, source).await?;
-        let (leader, volume, id) = (cluster.leader(&object).await?, volume_id(&object)?, record.id.to_bytes());
-        let replicas = cluster.data_plane.pool_status(&leader).await?.replicas;
-        let own = replicas.into_iter().filter(|replica| replica.volume == volume.to_bytes());
-        let held = own.flat_map(|replica| replica.snapshots).find(|held| held.snapshot == id && held.blocks > 0);
-        let held =
-            held.ok_or_else(|| Status::unavailable(format!("the leader does not list snapshot {name:?} yet")))?;
+        let taken = look_up(cluster, &object, name, record.id).await?;
         // Read after the snapshot was taken: a volume that is unused now was unused then. That does not hold
         // for a past second, because an administrator can reset the record to erase a volume.
         let used = record.second.is_some() || Content::of(&object) == Content::Used;
-        Ok(Taken { bytes: (held.blocks * BLOCK_SIZE as u64).cast_signed(), unix_ms: held.taken_ms.cast_signed(), used })
+        Ok(Taken { used, ..taken })
     })
     .await?;
     let ready = |record: &mut SnapshotRecord, _: &CStorVolume| match record.state {

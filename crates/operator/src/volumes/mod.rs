@@ -11,6 +11,7 @@ mod follow;
 pub(crate) mod form;
 pub(crate) mod history;
 mod idle;
+pub(crate) mod kept;
 mod locality;
 mod members;
 mod moves;

@@ -53,6 +53,11 @@ pub(crate) async fn ensure(
             let deployments: Api<Deployment> = api::namespaced(&context.client, &context.options.namespace);
             api::delete(&deployments, &name).await?;
         }
+        if is_set(volume, SNAPSHOTS_ONLY) {
+            // After an undelete, this time must not count as an outage.
+            context.targets.forget(&volume.name_any());
+            context.restarts.forget(&volume.name_any());
+        }
         // No target is wanted, so its absence must not count against the volume's health.
         return Ok(Report::default());
     }

@@ -3,6 +3,7 @@
 use ballast_api::k8s::attachments::{Published, REVOKING};
 use ballast_api::k8s::backup::RESTORING;
 use ballast_api::k8s::records::{REQUIRE_ATTACHMENT, Record as _, is_set};
+use ballast_api::k8s::standby::STANDBY;
 use ballast_api::k8s::{CStorVolume, labels};
 use ballast_planner::view::{Replica, View};
 use jiff::{SignedDuration, Timestamp};
@@ -45,10 +46,15 @@ pub(super) fn awaits_unmount(volume: &CStorVolume, context: &Context) -> bool {
     volume.metadata.deletion_timestamp.as_ref().is_some_and(is_recent) && is_mounted(volume, context)
 }
 
+/// Whether the volume follows backups. The label outlasts the promotion.
+pub(super) fn is_standby(volume: &CStorVolume) -> bool {
+    volume.annotations().contains_key(RESTORING) && volume.labels().contains_key(STANDBY)
+}
+
 /// Whether a backup or restore is in progress. Its Job knows only the pools that it started with, so
-/// no replica may move.
+/// no replica may move. A standby never ends, and its worker is replaced when the pools change.
 pub(super) async fn is_being_copied(volume: &CStorVolume, context: &Context) -> Result<bool, Error> {
-    if volume.annotations().contains_key(RESTORING) {
+    if volume.annotations().contains_key(RESTORING) && !is_standby(volume) {
         return Ok(true);
     }
     let has_ended = |job: &Job| {

@@ -32,7 +32,7 @@ use super::members::{Members, cached_replicas, list_replicas};
 use super::status::{
     add_findings, add_target_obstacle, add_violation, is_redundant, replica_progress, replica_statuses, volume_status,
 };
-use super::{follow, form, idle, locality, nvme, objects, removal, rewind, salvage, share, target, usage};
+use super::{follow, form, idle, kept, locality, nvme, objects, removal, rewind, salvage, share, target, usage};
 use crate::api;
 use crate::clock;
 use crate::context::{Context, POLL};
@@ -160,9 +160,11 @@ pub(super) async fn reconcile(volume: Arc<CStorVolume>, context: Arc<Context>) -
         _ = next.waiting.get_or_insert(format!("the placement rules are invalid, so none apply: {problem}"));
     }
     if is_set(&volume, SNAPSHOTS_ONLY) {
-        _ = next.waiting.get_or_insert(String::from("deleted; kept until its last VolumeSnapshot is deleted"));
+        _ = next.waiting.get_or_insert(kept::note(&volume));
     }
-    if volume.annotations().contains_key(RESTORING) {
+    if usage::is_standby(&volume) {
+        _ = next.waiting.get_or_insert(String::from("not served until its VolumeStandby is promoted"));
+    } else if volume.annotations().contains_key(RESTORING) {
         _ = next.waiting.get_or_insert(String::from("not served until its VolumeRestore has completed"));
     }
     if let Some(revert) = volume.annotations().get(labels::REVERTING) {

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use ballast_api::k8s::attachments::REVOKING;
 use ballast_api::k8s::backup::RESTORING;
+use ballast_api::k8s::standby::STANDBY;
 use ballast_api::k8s::{CStorVolume, labels};
 use ballast_apisim::Fault;
 use k8s_openapi::api::batch::v1::Job;
@@ -132,6 +133,23 @@ async fn no_replica_moves_while_its_volume_is_restored_or_backed_up() {
     let done = serde_json::from_value(json!({ "conditions": [{ "type": "Complete", "status": "True" }] })).unwrap();
     cluster.sim.edit::<Job>(NAMESPACE, "j", |job| job.status = done).unwrap();
     cluster.until("the replica has moved", |c| !c.nodes_of("pvc-1").contains(&node)).await;
+    operator.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_standby_expands_and_leaves_a_drained_node() {
+    let (cluster, operator) = with_pods("ab", 1).await;
+    cluster.custom_volume("standby", 1, |volume| {
+        volume.annotations_mut().insert(RESTORING.into(), "uid".into());
+        volume.labels_mut().insert(STANDBY.into(), "db".into());
+    });
+    cluster.until("it is healthy", |c| c.phase("standby") == "Healthy").await;
+    cluster.sim.edit::<CStorVolume>(NAMESPACE, "standby", |volume| volume.spec.capacity = "2Gi".into()).unwrap();
+    let size = |c: &Cluster| c.sim.get::<CStorVolume>(NAMESPACE, "standby").unwrap().status.unwrap().capacity;
+    cluster.until("it has grown", |c| size(c) == "2Gi" && c.message("standby").contains("VolumeStandby")).await;
+    let node = cluster.nodes_of("standby");
+    cordon(&cluster, &node);
+    cluster.until("the replica has moved", |c| !c.nodes_of("standby").contains(&node)).await;
     operator.stop().await;
 }
 

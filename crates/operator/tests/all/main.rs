@@ -13,6 +13,7 @@ mod fairness;
 mod fault_injection;
 mod follow;
 mod idle;
+mod kept;
 mod lifecycle;
 mod limits;
 mod locality;

@@ -7,6 +7,8 @@ use ballast_api::Cause;
 use ballast_api::k8s::backup::RESTORING;
 use ballast_api::k8s::conditions::{has_cause, is_read_only};
 use ballast_api::k8s::records::{Record as _, SNAPSHOTS_ONLY, WITNESS};
+use ballast_api::k8s::standby::STANDBY;
+use ballast_api::k8s::undelete::KEPT;
 use ballast_api::k8s::{labels, quantity};
 use ballast_share::records::{Server, ServerState};
 
@@ -142,14 +144,19 @@ fn volume(listed: &objects::Volume, persistent: Option<&objects::PersistentVolum
         None => (noted(labels::PVC_NAMESPACE), noted(labels::PERSISTENT_VOLUME_CLAIM)),
     };
     let phase = persistent.and_then(|volume| volume.status.as_ref()).map(|status| status.phase.as_str());
-    let kept = if meta.annotation(SNAPSHOTS_ONLY) == Some("true") {
+    let kept = if meta.annotation(KEPT).is_some() {
+        Some("it can be undeleted")
+    } else if meta.annotation(SNAPSHOTS_ONLY) == Some("true") {
         Some("it is kept for its snapshots")
     } else {
         matches!(phase, Some("Released" | "Available" | "Failed")).then_some("its PersistentVolume is not bound")
     };
     let causes = [
         non_empty(&status.message),
-        meta.annotation(RESTORING).map(|_| String::from("it is being restored from a backup")),
+        meta.annotation(RESTORING).map(|_| match meta.label(STANDBY) {
+            Some(standby) => format!("it follows backups for VolumeStandby {standby}"),
+            None => String::from("it is being restored from a backup"),
+        }),
         meta.annotation(labels::REVERTING).map(|revert| format!("VolumeRevert {revert} holds it")),
         kept.map(|kept| match &pvc {
             Some(pvc) => format!("{kept}; its claim was {pvc}"),

@@ -10,6 +10,7 @@
 use std::fmt::{Debug, Write as _};
 use std::time::Duration;
 
+use ballast_api::k8s::undelete::KEPT;
 use ballast_api::k8s::{BlockDevice, CStorPool, CStorPoolCluster, CStorVolume, Disk, StoragePoolClaim, labels};
 use k8s_openapi::api::apps::v1::Deployment;
 use k8s_openapi::api::batch::v1::Job;
@@ -53,6 +54,8 @@ enum UninstallError {
 struct Blockers {
     /// Volumes, each with the claim it serves.
     volumes: Vec<String>,
+    /// Volumes that can be undeleted. They are not among `volumes`.
+    kept: Vec<String>,
     clusters: Vec<String>,
     /// Excludes the claims that belong to one of `clusters`.
     claims: Vec<String>,
@@ -62,6 +65,8 @@ struct Blockers {
 impl Blockers {
     async fn find(client: &Client, namespace: &str) -> Result<Self, UninstallError> {
         let volumes: Vec<CStorVolume> = list(&Api::namespaced(client.clone(), namespace), "").await?;
+        let (kept, volumes): (Vec<_>, Vec<_>) =
+            volumes.into_iter().partition(|volume| volume.annotations().contains_key(KEPT));
         let mut claims: Vec<StoragePoolClaim> = list(&Api::all(client.clone()), "").await?;
         let pools: Vec<CStorPool> = list(&Api::all(client.clone()), "").await?;
         let clusters: Vec<CStorPoolCluster> = list(&Api::namespaced(client.clone(), namespace), "").await?;
@@ -69,6 +74,7 @@ impl Blockers {
         claims.retain(|claim| claim.labels().get(labels::POOL_CLUSTER).is_none_or(|owner| !clusters.contains(owner)));
         Ok(Self {
             volumes: volumes.iter().map(volume_and_claim).collect(),
+            kept: kept.iter().map(volume_and_claim).collect(),
             clusters,
             claims: claims.iter().map(ResourceExt::name_any).collect(),
             pools: pools.iter().map(ResourceExt::name_any).collect(),
@@ -76,7 +82,7 @@ impl Blockers {
     }
 
     fn is_empty(&self) -> bool {
-        self.volumes.is_empty() && self.clusters.is_empty() && self.claims.is_empty() && self.pools.is_empty()
+        *self == Self::default()
     }
 
     /// Lists the objects and explains how to remove them.
@@ -84,6 +90,7 @@ impl Blockers {
         let mut text = String::from("cannot uninstall while volumes or pools exist:");
         for (what, names) in [
             ("CStorVolumes", &self.volumes),
+            ("kept volumes of deleted PVCs", &self.kept),
             ("CStorPoolClusters", &self.clusters),
             ("StoragePoolClaims", &self.claims),
             ("CStorPools", &self.pools),
@@ -102,6 +109,9 @@ impl Blockers {
                  retained PersistentVolume, also run: kubectl delete cstorvolume NAME",
             );
             text.push_str("\nA CSI volume is kept until its last VolumeSnapshot is deleted.");
+        }
+        if !self.kept.is_empty() {
+            text.push_str("\nTo destroy a kept volume, run: kubectl ballast undelete PVC -n NAMESPACE --purge --yes");
         }
         if !self.clusters.is_empty() {
             text.push_str("\nDelete the CStorPoolClusters, which deletes their pools.");

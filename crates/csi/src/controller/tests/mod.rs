@@ -3,9 +3,11 @@
 mod attributes;
 mod freezing;
 mod groups;
+mod keep;
 mod protocol;
 mod rewind;
 mod shares;
+mod standby;
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Mutex};

@@ -36,6 +36,8 @@ pub(super) async fn reconcile(
     server.node = attached.filter(|(_, one)| is_server_user(&one.chap_user)).map(|(node, _)| node).next();
     (server.clients, server.state, server.problem) = (clients.nodes().count(), ServerState::Stopped, None);
     if is_set(volume, SNAPSHOTS_ONLY) {
+        // After an undelete, clients must wait for the address of the new Service.
+        server.address = None;
         if context.cached(&context.services, &name).is_some() {
             remove(volume, context).await?;
         }

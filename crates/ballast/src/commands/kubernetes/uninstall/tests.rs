@@ -64,6 +64,13 @@ async fn a_pool_cluster_is_named_instead_of_its_claim() {
 }
 
 #[test]
+fn kept_volumes_are_named_with_the_command_that_purges_them() {
+    let blockers = Blockers { kept: vec![String::from("pvc-1")], ..Blockers::default() };
+    let text = blockers.refusal();
+    assert!(!blockers.is_empty() && text.contains("deleted PVCs: pvc-1") && text.contains("--purge"), "{text}");
+}
+
+#[test]
 fn a_long_list_is_cut_and_lone_pools_are_explained() {
     let pools = (0..25).map(|number| format!("p{number}")).collect();
     let text = Blockers { pools, ..Blockers::default() }.refusal();
