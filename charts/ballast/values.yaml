@@ -26,6 +26,8 @@ serviceAccount:
   # Prefix of their names; the workloads' prefix when empty.
   name: ""
   annotations: {}
+  # For the operator's account only, such as eks.amazonaws.com/role-arn for a backup location with a cloud role.
+  operatorAnnotations: {}
 
 # PriorityClasses that keep storage from being evicted before its applications. With `create: false` the names below are used as they
 # are; an empty name means no class.

@@ -15,7 +15,11 @@ metadata:
   namespace: {{ $.Release.Namespace }}
   labels:
     {{- include "ballast.labels" $ | nindent 4 }}
-  {{- with $.Values.serviceAccount.annotations }}
+  {{- $annotations := $.Values.serviceAccount.annotations | default dict }}
+  {{- if eq $part "operator" }}
+  {{- $annotations = merge (dict) ($.Values.serviceAccount.operatorAnnotations | default dict) $annotations }}
+  {{- end }}
+  {{- with $annotations }}
   annotations:
     {{- toYaml . | nindent 4 }}
   {{- end }}

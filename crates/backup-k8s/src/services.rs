@@ -1,22 +1,32 @@
 //! Calls to pools and buckets, behind a trait so that the controllers run in tests without them.
 
+mod catalogs;
+pub(crate) mod claim_url;
+pub(crate) mod listing;
+pub(crate) mod recent;
+
 use std::collections::BTreeMap;
+use std::panic::AssertUnwindSafe;
+use std::sync::Arc;
 use std::time::Duration;
 
 use ballast_api::control::pool_control_client::PoolControlClient;
 use ballast_api::control::{Empty, PoolReport, PoolStatus, SnapshotRequest};
 use ballast_api::k8s::backup::VolumeBackupLocationSpec;
 use ballast_api::k8s::backup::extended;
-use ballast_backup::{Credentials, Error, Location, Repository, Settings};
+use ballast_backup::{BackupName, CloudRole, Credentials, Error, Location, Repository, Settings};
 use ballast_input::{KeyError, Keys, Warnings};
 use ballast_rpc::Endpoint;
 use ballast_rpc::control::{self, CHANGE_TIMEOUT, STATUS_TIMEOUT};
 use ballast_rpc::group_snapshot::{self, Member};
 use ballast_rpc::tls::Role;
+use ballast_standby::Catalog;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use tonic::transport::Channel;
 
+use self::claim_url::ClaimUrl;
+use self::listing::{Lister, Listing, Query};
 pub use crate::model::claim::Stored;
 
 const BUCKET_TIMEOUT: Duration = Duration::from_secs(60);
@@ -55,6 +65,8 @@ pub struct Address {
     addressing: Option<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     proxy: Option<String>,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    role: bool,
 }
 
 fn given(text: &Option<String>) -> Option<String> {
@@ -64,15 +76,23 @@ fn given(text: &Option<String>) -> Option<String> {
 impl From<&VolumeBackupLocationSpec> for Address {
     fn from(spec: &VolumeBackupLocationSpec) -> Self {
         let (endpoint, region) = (given(&spec.endpoint), given(&spec.region));
-        Self { url: spec.url.clone(), endpoint, region, addressing: None, proxy: None }
+        Self { url: spec.url.clone(), endpoint, region, addressing: None, proxy: None, role: false }
     }
 }
 
 impl From<&extended::VolumeBackupLocationSpec> for Address {
     fn from(spec: &extended::VolumeBackupLocationSpec) -> Self {
-        Self { addressing: given(&spec.addressing), proxy: given(&spec.proxy), ..Self::from(&**spec) }
+        Self {
+            addressing: given(&spec.addressing),
+            proxy: given(&spec.proxy),
+            role: spec.role.is_some(),
+            ..Self::from(&**spec)
+        }
     }
 }
+
+/// What a cache of a location's contents depends on: its address and its Secret.
+pub(crate) type Identity = (Address, Vec<(String, Vec<u8>)>);
 
 /// A location with the contents of its Secret.
 pub struct Bucket {
@@ -80,6 +100,8 @@ pub struct Bucket {
     secret: BTreeMap<&'static str, Vec<u8>>,
     /// About the Secret's unknown keys.
     warnings: Result<Vec<String>, KeyError>,
+    /// How the operator reads a PVC. The wrapper keeps the auto traits of this public type.
+    lister: Option<AssertUnwindSafe<Box<dyn Lister>>>,
 }
 
 impl Bucket {
@@ -87,7 +109,21 @@ impl Bucket {
         let mut warnings = Warnings::default();
         let known = SECRET_KEYS.select(&written.keys().map(String::as_str).collect::<Vec<_>>(), &mut warnings);
         let secret = known.iter().flatten().map(|(key, name)| (*key, written[*name].clone())).collect();
-        Self { address, secret, warnings: known.map(|_| warnings.into_vec()) }
+        Self { address, secret, warnings: known.map(|_| warnings.into_vec()), lister: None }
+    }
+
+    pub(crate) fn with_lister(self, lister: Box<dyn Lister>) -> Self {
+        Self { lister: Some(AssertUnwindSafe(lister)), ..self }
+    }
+
+    pub(crate) fn identity(&self) -> Identity {
+        (self.address.clone(), self.secret.iter().map(|(key, value)| ((*key).to_owned(), value.clone())).collect())
+    }
+
+    /// `None` if this process reads the location itself.
+    async fn listing(&self, query: Query<'_>) -> Result<Option<Arc<Listing>>, CallError> {
+        let Some(lister) = &self.lister else { return Ok(None) };
+        lister.0.listing(query).await.map(Some)
     }
 
     pub(crate) fn warnings(&self) -> &[String] {
@@ -104,25 +140,34 @@ impl Bucket {
     }
 
     pub(crate) fn settings(&self) -> Result<Settings, Error> {
+        self.settings_with(|name| std::env::var(name).ok())
+    }
+
+    fn settings_with(&self, variable: impl Fn(&str) -> Option<String>) -> Result<Settings, Error> {
         let required = |key: &str| {
             let missing = || Error::Invalid(format!("the location's Secret has no key {key}"));
             self.text(key)?.map(str::to_owned).ok_or_else(missing)
         };
         self.warnings.as_ref().map_err(|error| Error::Invalid(format!("the location's Secret: {error}")))?;
-        if !self.address.url.starts_with("s3://") {
-            return Err(Error::Invalid(String::from("the location's URL must start with s3://")));
-        }
-        let mut settings = Settings::new(Location::parse(&self.address.url)?);
+        let mut settings = Settings::new(match ClaimUrl::parse(&self.address.url)? {
+            Some(url) => url.location()?,
+            None if self.address.url.starts_with("s3://") => Location::parse(&self.address.url)?,
+            None => return Err(Error::Invalid(String::from("the location's URL must start with s3:// or pvc://"))),
+        });
         settings.endpoint.clone_from(&self.address.endpoint);
         settings.region.clone_from(&self.address.region);
         settings.addressing = self.address.addressing.as_deref().map(str::parse).transpose()?.unwrap_or_default();
         settings.proxy.clone_from(&self.address.proxy);
         settings.retry_for = Some(BUCKET_RETRIES);
-        settings.credentials = Some(Credentials {
-            access_key_id: required(ACCESS_KEY)?,
-            secret_access_key: required(SECRET_KEY)?,
-            session_token: self.text(SESSION_TOKEN)?.map(str::to_owned),
-        });
+        if self.address.role {
+            settings.role = Some(CloudRole::from_variables(variable)?);
+        } else if !settings.location.is_directory() {
+            settings.credentials = Some(Credentials {
+                access_key_id: required(ACCESS_KEY)?,
+                secret_access_key: required(SECRET_KEY)?,
+                session_token: self.text(SESSION_TOKEN)?.map(str::to_owned),
+            });
+        }
         settings.passphrase = self.text(PASSPHRASE)?.map(str::to_owned);
         settings.ca_pem = self.secret.get(CA).cloned();
         Ok(settings)
@@ -175,6 +220,10 @@ pub trait Services: Send + Sync + 'static {
     async fn damaged(&self, _bucket: &Bucket) -> Result<Vec<String>, CallError> {
         Ok(Vec::new())
     }
+    /// The complete backups whose names start with `prefix`. A location without a repository is an error.
+    async fn catalog(&self, _bucket: &Bucket, _prefix: &str) -> Result<Catalog, CallError> {
+        Err(CallError::Unavailable(String::from("this program cannot search a location")))
+    }
 }
 
 /// The real pools, buckets and clock.
@@ -211,6 +260,9 @@ impl Services for Network {
     }
 
     async fn list(&self, bucket: &Bucket) -> Result<Vec<String>, CallError> {
+        if let Some(listing) = bucket.listing(Query::Names).await? {
+            return Ok(listing.backups.keys().map(ToString::to_string).collect());
+        }
         let list = async {
             match Repository::open(&bucket.settings()?).await {
                 Err(Error::NoRepository(_)) => Ok(Vec::new()),
@@ -221,18 +273,32 @@ impl Services for Network {
     }
 
     async fn damaged(&self, bucket: &Bucket) -> Result<Vec<String>, CallError> {
+        if let Some(listing) = bucket.listing(Query::Names).await? {
+            return Ok(listing.damaged.iter().map(ToString::to_string).collect());
+        }
         let damaged = async { Repository::open(&bucket.settings()?).await?.damaged_backups().await };
         Ok(bucket.call(damaged).await?.iter().map(ToString::to_string).collect())
     }
 
     async fn describe(&self, bucket: &Bucket, name: &str) -> Result<Stored, CallError> {
-        let name = name.parse().map_err(|error: Error| CallError::Permanent(error.to_string()))?;
+        let name: BackupName = name.parse().map_err(|error: Error| CallError::Permanent(error.to_string()))?;
+        let listing = bucket.listing(Query::Backup(&name)).await?;
         let describe = async {
-            let backup = Repository::open(&bucket.settings()?).await?.describe(&name).await?;
+            let backup = match &listing {
+                Some(listing) => listing.describe(&bucket.address.url, &name)?,
+                None => Repository::open(&bucket.settings()?).await?.describe(&name).await?,
+            };
             backup.check_is_volume().map(|()| backup)
         };
         let backup = bucket.call(describe).await?;
         Ok(Stored { size: backup.snapshot.size, uploaded: backup.uploaded_bytes, labels: backup.labels })
+    }
+
+    async fn catalog(&self, bucket: &Bucket, prefix: &str) -> Result<Catalog, CallError> {
+        match bucket.listing(Query::Prefix(prefix)).await? {
+            Some(listing) => bucket.call(std::future::ready(listing.catalog(&bucket.address.url, prefix))).await,
+            None => bucket.call(catalogs::search(bucket, prefix)).await,
+        }
     }
 }
 
@@ -247,6 +313,7 @@ mod tests {
             region: None,
             addressing: None,
             proxy: None,
+            role: false,
         };
         Bucket::new(address, secret.iter().map(|&(key, value)| (key.to_owned(), value.into())).collect())
     }
@@ -259,6 +326,20 @@ mod tests {
         assert!(bucket(&[(ACCESS_KEY, "AKIA1")]).settings().unwrap_err().to_string().contains(SECRET_KEY));
         // An empty passphrase must not silently turn encryption off.
         assert!(bucket(&[(ACCESS_KEY, "a"), (SECRET_KEY, "s"), (PASSPHRASE, "")]).settings().is_err());
+    }
+
+    #[test]
+    fn only_a_role_or_a_claim_needs_no_keys() {
+        let variable =
+            |name: &str| (name == "AWS_EC2_METADATA_SERVICE_ENDPOINT").then(|| String::from("http://127.0.0.1:1"));
+        let mut keyless = bucket(&[(PASSPHRASE, "sesame")]);
+        assert!(keyless.settings_with(variable).is_err());
+        keyless.address.role = true;
+        assert!(keyless.settings_with(variable).unwrap().role.is_some());
+        keyless.address.role = false;
+        keyless.address.url = String::from("pvc://nfs/a");
+        let settings = keyless.settings_with(variable).unwrap();
+        assert!(settings.location.is_directory() && settings.passphrase.is_some());
     }
 
     #[test]

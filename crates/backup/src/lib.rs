@@ -15,6 +15,7 @@ mod name;
 mod ops;
 mod report;
 mod repository;
+mod role;
 mod run;
 mod settings;
 mod store;
@@ -33,4 +34,5 @@ pub use report::{
     Restored, Verification,
 };
 pub use repository::Repository;
+pub use role::CloudRole;
 pub use settings::{Addressing, Credentials, Location, Settings};

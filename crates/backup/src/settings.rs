@@ -8,6 +8,7 @@ use ballast_input::text;
 use serde::{Deserialize, Serialize};
 
 use crate::error::{Error, Result};
+use crate::role::CloudRole;
 
 /// Leaves room for the repository's own paths in S3's limit of 1024 bytes.
 const MAX_PREFIX: usize = 700;
@@ -80,6 +81,9 @@ impl Place {
             Some((scheme, rest)) if scheme.eq_ignore_ascii_case("file") && rest.starts_with("///") => {
                 Ok(Self::directory(Path::new(&rest[2..])))
             }
+            Some((scheme, _)) if scheme.eq_ignore_ascii_case("pvc") => {
+                invalid("pvc:// works only in a VolumeBackupLocation")
+            }
             // A mistyped URL must not become a local directory.
             Some((scheme, _)) if !scheme.contains('/') => {
                 invalid("expected s3://BUCKET[/PREFIX], file:///DIRECTORY or a path")
@@ -138,7 +142,7 @@ impl std::str::FromStr for Addressing {
     }
 }
 
-/// S3 keys. They are the only kind of credentials: no metadata service is ever asked.
+/// Fixed S3 keys.
 #[derive(Clone)]
 pub struct Credentials {
     /// As in `AWS_ACCESS_KEY_ID`.
@@ -177,8 +181,10 @@ pub struct Settings {
     pub endpoint: Option<String>,
     /// The S3 region. The default is `us-east-1`.
     pub region: Option<String>,
-    /// Required for S3.
+    /// Required for S3, unless there is a `role`.
     pub credentials: Option<Credentials>,
+    /// Used instead of `credentials`. Without it, no metadata service is ever contacted.
+    pub role: Option<CloudRole>,
     /// CA certificates in PEM format, or the server's own. They are trusted instead of the system's.
     pub ca_pem: Option<Vec<u8>>,
     /// Required for an encrypted repository, and refused for a plaintext one. Line breaks at its end
@@ -203,6 +209,7 @@ impl Settings {
             endpoint: None,
             region: None,
             credentials: None,
+            role: None,
             ca_pem: None,
             passphrase: None,
             lock_wait: Duration::from_secs(120),

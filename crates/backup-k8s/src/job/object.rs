@@ -1,13 +1,18 @@
 //! The Job for a task. A pure builder.
 
-use ballast_api::k8s::backup::extended::VolumeBackupLocationSpec;
+use std::time::Duration;
+
+use ballast_api::k8s::backup::extended::{VolumeBackupLocation, VolumeBackupLocationSpec};
 use ballast_api::k8s::config::VolumeSettings;
 use ballast_kubeutil::decode::from_value;
 use k8s_openapi::api::batch::v1::Job;
+use kube::{Resource as _, ResourceExt as _};
+use serde::ser::Error as _;
 use serde_json::json;
 
 use super::{Action, Order, PERMANENT_FAILURE};
 use crate::model::Options;
+use crate::services::claim_url::{ClaimUrl, MOUNT};
 
 /// Selects all Jobs and their pods.
 pub(crate) const SELECTOR: &str = "app=ballast-backup";
@@ -28,12 +33,15 @@ const RETRIES: i32 = 4;
 const DEADLINE_SECONDS: i64 = 7 * 24 * 3600;
 /// A failed purge starts again once Kubernetes has removed its Job.
 const PURGE_RETRY_SECONDS: i32 = 300;
+/// How long a listing may take, and how long its result then waits to be collected.
+pub(crate) const LIST_DEADLINE: Duration = Duration::from_secs(300);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
     Backup,
     Restore,
     Purge,
+    List,
     Verify,
     Revert,
 }
@@ -44,6 +52,7 @@ impl Kind {
             Action::Backup { .. } => Self::Backup,
             Action::Restore { .. } => Self::Restore,
             Action::Purge => Self::Purge,
+            Action::List { .. } => Self::List,
             Action::Verify => Self::Verify,
             Action::Revert { .. } | Action::Undo { .. } => Self::Revert,
         }
@@ -54,6 +63,7 @@ impl Kind {
             Self::Backup => "backup",
             Self::Restore => "restore",
             Self::Purge => "purge",
+            Self::List => "list",
             Self::Verify => "verify",
             Self::Revert => "revert",
         }
@@ -92,10 +102,23 @@ impl NewJob<'_> {
             VOLUME: self.volume,
         });
         let (mut volumes, mut mounts, mut environment) = (Vec::new(), Vec::new(), Vec::new());
+        let mut security = None;
         if let Some(location) = self.location {
-            volumes.push(json!({"name": "location", "secret": {"secretName": location.secret_name}}));
+            volumes.push(match location.secret_name.as_str() {
+                "" => json!({"name": "location", "emptyDir": {}}),
+                secret => json!({"name": "location", "secret": {"secretName": secret}}),
+            });
             mounts.push(json!({"name": "location", "mountPath": SECRET_DIR, "readOnly": true}));
+            if let Some(url) = ClaimUrl::parse(&location.url).map_err(serde_json::Error::custom)? {
+                volumes.push(json!({"name": "repository", "persistentVolumeClaim": {"claimName": url.claim}}));
+                mounts.push(json!({"name": "repository", "mountPath": MOUNT}));
+                // A new file system belongs to root.
+                security =
+                    Some(json!({"runAsGroup": NOBODY, "fsGroup": NOBODY, "fsGroupChangePolicy": "OnRootMismatch"}));
+            }
         }
+        let role = self.location.and_then(|location| location.role.as_ref());
+        let account = role.map(|role| &role.service_account_name).or(options.service_account.as_ref());
         if self.tls {
             volumes.push(json!({"name": "tls", "secret": {"secretName": format!("{}-target-tls", self.volume)}}));
             mounts.push(json!({"name": "tls", "mountPath": TLS_DIR, "readOnly": true}));
@@ -127,7 +150,8 @@ impl NewJob<'_> {
             "restartPolicy": "Never",
             "automountServiceAccountToken": false,
             "enableServiceLinks": false,
-            "serviceAccountName": options.service_account,
+            "serviceAccountName": account,
+            "securityContext": security,
             "tolerations": settings.tolerations.as_ref().or(self.target.map(|target| &target.tolerations)),
             "nodeSelector": settings.node_selector.as_ref().or(self.target.map(|target| &target.node_selector)),
             "containers": [container],
@@ -149,4 +173,30 @@ impl NewJob<'_> {
             },
         }))
     }
+}
+
+/// The Job that lists a location on a PVC. It belongs to the location, so the sweeper and the queues ignore it.
+pub(crate) fn list(
+    location: &VolumeBackupLocation,
+    prefix: Option<String>,
+    options: &Options,
+) -> serde_json::Result<Job> {
+    let new = NewJob {
+        location: Some(&location.spec),
+        target: None,
+        name: "",
+        action: Action::List { prefix },
+        owner: &location.uid().unwrap_or_default(),
+        namespace: &options.namespace,
+        volume: "",
+        tls: false,
+    };
+    let mut job = new.build(options)?;
+    job.labels_mut().retain(|key, _| key != OWNER && key != VOLUME);
+    job.owner_references_mut().extend(location.owner_ref(&()));
+    let spec = job.spec.get_or_insert_default();
+    spec.backoff_limit = Some(0);
+    spec.active_deadline_seconds = Some(LIST_DEADLINE.as_secs() as i64);
+    spec.ttl_seconds_after_finished = Some(LIST_DEADLINE.as_secs() as i32);
+    Ok(job)
 }

@@ -11,6 +11,7 @@ mod operations;
 mod parsers;
 mod quirks;
 mod repair;
+mod roles;
 mod server;
 mod stores;
 mod strays;

@@ -35,6 +35,10 @@ pub(super) enum Quirk {
 pub(super) struct State {
     pub(super) quirks: Vec<Quirk>,
     pub(super) objects: BTreeMap<String, Bytes>,
+    /// The status and body for paths outside the bucket.
+    pub(super) pages: BTreeMap<String, (u16, String)>,
+    /// Recorded only if there are pages.
+    pub(super) requests: Vec<String>,
 }
 
 pub(super) struct Server {
@@ -86,6 +90,13 @@ fn error(status: u16, code: &str) -> Option<Response<Bytes>> {
 
 impl State {
     fn respond(&mut self, request: &Request<Bytes>) -> Option<Response<Bytes>> {
+        if !self.pages.is_empty() {
+            let body = String::from_utf8_lossy(request.body());
+            self.requests.push(format!("{} {} {:?} {body}", request.method(), request.uri(), request.headers()));
+        }
+        if let Some((status, body)) = self.pages.get(request.uri().path()).cloned() {
+            return Response::builder().status(status).body(body.into()).ok();
+        }
         let quirks = self.quirks.clone();
         let (has, header) = (|quirk| quirks.contains(&quirk), |name| request.headers().get(name));
         let key = match has(Quirk::VirtualHost) {

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{anyhow, bail, ensure};
-use ballast_backup::{Addressing, BackupName, Credentials, Location, Settings};
+use ballast_backup::{Addressing, BackupName, CloudRole, Credentials, Location, Settings};
 use ballast_input::text;
 use clap::Args;
 
@@ -30,6 +30,9 @@ pub(crate) struct RepositoryArgs {
     /// S3 region [env: AWS_REGION, AWS_DEFAULT_REGION] [default: us-east-1]
     #[arg(long)]
     pub(crate) region: Option<String>,
+    /// Get temporary S3 keys from a cloud role: web identity, container credentials or the instance profile
+    #[arg(long)]
+    pub(crate) cloud_role: bool,
     /// Where requests name the bucket: path or virtual-host
     #[arg(long, env = "BALLAST_BACKUP_ADDRESSING", value_name = "STYLE", default_value = "path", value_parser = addressing)]
     pub(crate) addressing: Addressing,
@@ -67,7 +70,11 @@ impl RepositoryArgs {
             settings.endpoint = endpoint;
             settings.region = given(&self.region, ["AWS_REGION", "AWS_DEFAULT_REGION"]);
             settings.addressing = self.addressing;
-            settings.credentials = Credentials::from_env();
+            if self.cloud_role {
+                settings.role = Some(CloudRole::from_variables(&variable)?);
+            } else {
+                settings.credentials = Credentials::from_env();
+            }
             let ca_file = self.ca_file.clone().or_else(|| variable("AWS_CA_BUNDLE").map(PathBuf::from));
             settings.ca_pem =
                 ca_file.map(|path| text::read_bytes(&path, 4 << 20).map_err(unreadable(&path))).transpose()?;
@@ -85,7 +92,7 @@ impl RepositoryArgs {
     /// A bucket without `s3://` must not become a new directory on this machine.
     fn check_directory(&self, directory: &Path, has_endpoint: bool) -> anyhow::Result<()> {
         let written = text::trim(&self.repository).to_lowercase();
-        let has_options = self.endpoint.is_some() || self.region.is_some() || self.ca_file.is_some();
+        let has_options = self.endpoint.is_some() || self.region.is_some() || self.ca_file.is_some() || self.cloud_role;
         // The environment may be meant for other programs, so it counts only against a name like `bucket/prefix`.
         let is_suspect = has_options || (has_endpoint && !written.starts_with(['/', '.']));
         let is_deliberate = written.starts_with("file:") || directory.join("repository.json").exists();
@@ -95,7 +102,7 @@ impl RepositoryArgs {
             directory.display()
         );
         if has_options {
-            tracing::warn!("--endpoint, --region and --ca-file have no effect on a directory");
+            tracing::warn!("--cloud-role, --endpoint, --region and --ca-file have no effect on a directory");
         }
         Ok(())
     }
@@ -183,6 +190,15 @@ mod tests {
             assert!(settings(line, &endpoint).unwrap().location.is_directory(), "{line}");
         }
         assert!(settings("-r backups", &[]).unwrap().location.is_directory());
+    }
+
+    #[test]
+    fn only_the_flag_selects_a_cloud_role() {
+        let variables = [("AWS_EC2_METADATA_SERVICE_ENDPOINT", "http://127.0.0.1:1")];
+        assert!(settings("-r s3://bucket", &variables).unwrap().role.is_none());
+        assert!(settings("-r s3://bucket --cloud-role", &variables).unwrap().role.is_some());
+        assert!(settings("-r bucket --cloud-role", &variables).is_err());
+        assert!(settings("-r pvc://nfs", &[]).unwrap_err().to_string().contains("VolumeBackupLocation"));
     }
 
     #[test]

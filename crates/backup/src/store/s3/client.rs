@@ -7,24 +7,23 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use ballast_input::text::trim;
 use bytes::Bytes;
 use http::header::CONTENT_LENGTH;
 use http::{HeaderMap, Method, StatusCode};
+use jiff::Timestamp;
 use object_store::aws::{AwsAuthorizer, AwsCredential};
 use object_store::client::HttpRequestBody;
-use reqwest::{Body, Proxy, Response, redirect};
+use reqwest::{Body, Response};
 use ring::digest::{Context, Digest, SHA256};
 use tokio::time::timeout;
 
+use super::keys::Keys;
+use super::transport::{self, describe};
 use super::{documents, tls};
-use crate::error::{Error, Result};
+use crate::error::Result;
 use crate::settings::Settings;
 use crate::store::backend::{Cause, Failure, Payload};
 
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long sent data may stay unacknowledged. A busy proxy can keep its window closed for a while.
-const TCP_TIMEOUT: Duration = Duration::from_secs(120);
 /// The progress of an upload is seen in pieces of this size.
 const PIECE: usize = 256 << 10;
 /// Socket buffers and proxies hide the progress of this much of an upload, so the response may take as
@@ -56,44 +55,23 @@ impl Request {
 
 pub(super) struct Client {
     http: reqwest::Client,
-    credential: AwsCredential,
+    keys: Keys,
     region: String,
     stall_timeout: Duration,
 }
 
 impl Client {
     pub(super) fn new(settings: &Settings, region: String, is_tls: bool, stall_timeout: Duration) -> Result<Self> {
-        let credential = credential(settings)?;
-        // An error means that the process has a provider already.
-        rustls::crypto::ring::default_provider().install_default().ok();
-        let mut http = reqwest::Client::builder()
-            .user_agent(concat!("ballast/", env!("CARGO_PKG_VERSION")))
-            .http1_only()
-            // A signature is valid for one host only.
-            .redirect(redirect::Policy::none())
-            .connect_timeout(CONNECT_TIMEOUT)
-            .tcp_user_timeout(TCP_TIMEOUT);
-        match &settings.ca_pem {
-            Some(pem) => http = http.tls_backend_preconfigured(tls::trusting(pem)?),
-            // Loading the system's certificates fails in an image that has none.
-            None if !is_tls => http = http.tls_certs_only([]),
-            None => {}
-        }
-        if let Some(url) = settings.proxy.as_deref().map(trim) {
-            // The URL is not repeated, because it may contain a password.
-            let proxy = reqwest::Url::parse(url).ok().filter(|url| matches!(url.scheme(), "http" | "https"));
-            let proxy = proxy.and_then(|url| Proxy::all(url).ok());
-            http =
-                http.proxy(proxy.ok_or_else(|| Error::Invalid("invalid proxy: expected http://HOST:PORT".to_owned()))?);
-        }
-        let http = http.build().map_err(|error| Error::Invalid(format!("cannot set up HTTP: {}", describe(&error))))?;
-        Ok(Self { http, credential, region, stall_timeout })
+        let keys = Keys::new(settings, &region)?;
+        let http = transport::build(transport::builder(settings, is_tls)?)?;
+        Ok(Self { http, keys, region, stall_timeout })
     }
 
     /// Fails unless the status is a success.
     pub(super) async fn send(&self, request: Request) -> Result<Response, Failure> {
+        let keys = self.keys.get(Timestamp::now()).await?;
         let sent = Arc::new(AtomicU64::new(0));
-        let mut response = pin!(self.http.execute(self.sign(request, &sent)?));
+        let mut response = pin!(self.http.execute(self.sign(request, &keys, &sent)?));
         let mut seen = 0;
         let response = loop {
             let limit = self.stall_timeout + Duration::from_secs(seen.min(HIDDEN_BYTES) / LOWEST_BYTES_PER_SECOND);
@@ -110,7 +88,10 @@ impl Client {
         match self.body(response, 0, MAX_ERROR_DOCUMENT).await {
             // Only the document says what was not found.
             Err(failure) if status == StatusCode::NOT_FOUND => Err(failure),
-            document => Err(documents::failure(status, &document.unwrap_or_default())),
+            document => {
+                let failure = documents::failure(status, &document.unwrap_or_default());
+                Err(if matches!(self.keys, Keys::Role(_)) { redact(failure, &keys) } else { failure })
+            }
         }
     }
 
@@ -140,13 +121,13 @@ impl Client {
         Ok(bytes.into())
     }
 
-    fn sign(&self, request: Request, sent: &Arc<AtomicU64>) -> Result<reqwest::Request, Failure> {
+    fn sign(&self, request: Request, keys: &AwsCredential, sent: &Arc<AtomicU64>) -> Result<reqwest::Request, Failure> {
         let Request { method, url, headers, body } = request;
         let parsed = reqwest::Url::parse(&url).map_err(|error| Cause::Other.because(error))?;
         let builder = http::Request::builder().method(method.clone()).uri(parsed.as_str());
         let builder = headers.into_iter().fold(builder, |builder, (name, value)| builder.header(name, value));
         let mut signed = builder.body(HttpRequestBody::empty()).map_err(|error| Cause::Other.because(error))?;
-        AwsAuthorizer::new(&self.credential, "s3", &self.region)
+        AwsAuthorizer::new(keys, "s3", &self.region)
             .try_authorize(&mut signed, body.as_ref().map(|(_, digest)| digest.as_ref()))
             .map_err(|error| Cause::Other.because(error))?;
         let mut request = reqwest::Request::new(method, parsed);
@@ -156,19 +137,10 @@ impl Client {
     }
 }
 
-fn credential(settings: &Settings) -> Result<AwsCredential> {
-    let keys = settings.credentials.as_ref().ok_or(Error::NoCredentials)?;
-    let (id, secret) = (trim(&keys.access_key_id), trim(&keys.secret_access_key));
-    let token = keys.session_token.as_deref().map(trim);
-    if id.is_empty() || secret.is_empty() {
-        return Err(Error::NoCredentials);
-    }
-    // The signer panics on text that cannot stand in a header.
-    if !id.bytes().chain(token.unwrap_or_default().bytes()).all(|byte| byte.is_ascii_graphic()) {
-        let problem = "the S3 access key id and session token must be printable ASCII without spaces";
-        return Err(Error::Invalid(problem.to_owned()));
-    }
-    Ok(AwsCredential { key_id: id.to_owned(), secret_key: secret.to_owned(), token: token.map(str::to_owned) })
+/// Servers quote keys in some errors, and callers do not know those of a role.
+fn redact(failure: Failure, keys: &AwsCredential) -> Failure {
+    let secrets = keys.token.iter().chain([&keys.key_id]).filter(|secret| !secret.is_empty());
+    failure.cause.because(secrets.fold(failure.reason, |text, secret| text.replace(secret.as_str(), "[redacted]")))
 }
 
 /// A body that adds each piece to `sent` when the connection takes it.
@@ -188,12 +160,4 @@ fn transport_failure(error: reqwest::Error) -> Failure {
         false => Cause::Unavailable,
     };
     cause.because(describe(&error))
-}
-
-/// The innermost cause, such as "Connection refused", is missing from the outer message.
-fn describe(error: &reqwest::Error) -> String {
-    match std::iter::successors(error.source(), |cause| (*cause).source()).last() {
-        Some(cause) => format!("{error}: {cause}"),
-        None => error.to_string(),
-    }
 }
