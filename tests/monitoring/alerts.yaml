@@ -356,6 +356,30 @@ tests:
         eval_time: 2m
         exp_samples:
           - {labels: '{restore="a", pvc="data", pvc_namespace="shop", severity="warning"}', value: 1}
+  - name: "BallastContinuousBackupStalled: the longest interval is silent"
+    interval: 1m
+    input_series:
+      - {series: 'ballast_schedule_continuous_lag_seconds{schedule="a", pvc_namespace="shop"}', values: '0+60x30'}
+      - {series: 'ballast_schedule_continuous_lag_seconds{schedule="b", pvc_namespace="shop"}', values: '360+0x30'}
+    promql_expr_test:
+      - expr: sum without (alertname, alertstate) (ALERTS{alertname="BallastContinuousBackupStalled", alertstate="firing"})
+        eval_time: 17m
+        exp_samples:
+          - {labels: '{schedule="a", pvc_namespace="shop", severity="warning"}', value: 1}
+  - name: "BallastStandbyLagging: each standby has its own limit"
+    interval: 1m
+    input_series:
+      - {series: 'ballast_standby_lag_seconds{standby="a", pvc_namespace="shop"}', values: '0+60x30'}
+      - {series: 'ballast_standby_lag_seconds{standby="b", pvc_namespace="shop"}', values: '0+60x30'}
+      - {series: 'ballast_standby_max_lag_seconds{standby="a", pvc_namespace="shop"}', values: '300+0x30'}
+      - {series: 'ballast_standby_max_lag_seconds{standby="b", pvc_namespace="shop"}', values: '93600+0x30'}
+      - {series: 'ballast_standby_phase{standby="c", pvc_namespace="shop", phase="Failed"}', values: '1+0x30'}
+    promql_expr_test:
+      - expr: sum without (alertname, alertstate) (ALERTS{alertname="BallastStandbyLagging", alertstate="firing"})
+        eval_time: 12m
+        exp_samples:
+          - {labels: '{standby="a", pvc_namespace="shop", severity="warning"}', value: 1}
+          - {labels: '{standby="c", pvc_namespace="shop", severity="warning"}', value: 1}
   - name: "BallastOperatorMissing: a standby is not enough"
     interval: 1m
     input_series:

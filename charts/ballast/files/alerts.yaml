@@ -314,6 +314,23 @@ groups:
         annotations:
           summary: VolumeRestore {{ $labels.restore }} into PVC {{ $labels.pvc_namespace }}/{{ $labels.pvc }} failed.
           runbook_url: docs/runbook.md#a-restore-has-failed
+      - alert: BallastContinuousBackupStalled
+        expr: |
+          max by (schedule, pvc_namespace) (ballast_schedule_continuous_lag_seconds) > 600
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: The continuous backup of VolumeSchedule {{ $labels.pvc_namespace }}/{{ $labels.schedule }} is over 10 minutes behind.
+          runbook_url: docs/runbook.md#a-standby-lags
+      - alert: BallastStandbyLagging
+        expr: |
+          max by (standby, pvc_namespace) (ballast_standby_lag_seconds > ballast_standby_max_lag_seconds)
+          or max by (standby, pvc_namespace) (ballast_standby_phase{phase="Failed"}) == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: VolumeStandby {{ $labels.pvc_namespace }}/{{ $labels.standby }} is too far behind its source, or has failed.
+          runbook_url: docs/runbook.md#a-standby-lags
   - name: ballast-components
     rules:
       - alert: BallastOperatorMissing

@@ -258,9 +258,23 @@ fn backup_text() -> String {
     ]);
     let schedules = objects([json!({
         "metadata": {"name": "nightly", "namespace": "shop"},
-        "spec": {"schedule": "0 * * * *", "keep": 1},
-        "status": {"phase": "Active", "nextScheduleTime": "1970-01-01T11:00:00Z"},
+        "spec": {"schedule": "0 * * * *", "keep": 1, "continuous": {}},
+        "status": {
+            "phase": "Active",
+            "nextScheduleTime": "1970-01-01T11:00:00Z",
+            "continuous": {"instant": "1970-01-01T09:59:00Z"},
+        },
     })]);
+    let standby = |name: &str, status: Value| {
+        let metadata = json!({"name": name, "creationTimestamp": "1970-01-01T08:00:00Z"});
+        json!({"metadata": metadata, "spec": {"location": "s3", "claims": []}, "status": status})
+    };
+    let time = "1970-01-01T09:00:00.250Z";
+    let standbys = objects([
+        standby("stale", json!({"phase": "Following", "instant": time, "earliestTime": time, "lagSeconds": 5})),
+        standby("empty", json!({"earliestTime": time})),
+        standby("done", json!({"phase": "Promoted", "instant": time})),
+    ]);
     let restores = [Arc::new(ballast_api::k8s::backup::extended::VolumeRestore::new("r", Default::default()))];
     let mut location = ballast_api::k8s::backup::extended::VolumeBackupLocation::new("s3", Default::default());
     location.status.get_or_insert_default().phase = "Unavailable".into();
@@ -268,7 +282,8 @@ fn backup_text() -> String {
     let locations = [Arc::new(location)];
     render(move |samples| {
         backups::backups(samples, &all, &schedules, NOW);
-        backups::schedules(samples, &schedules);
+        backups::schedules(samples, &schedules, NOW);
+        backups::standbys(samples, &standbys, NOW);
         backups::restores(samples, &restores);
         backups::locations(samples, &locations);
     })
@@ -288,6 +303,16 @@ fn only_complete_backups_count_for_the_age() {
     assert_eq!(of("ballast_backup_scheduled"), [1.0, 0.0, 0.0].map(Some));
     assert_eq!(value(&text, "ballast_schedule_next_timestamp_seconds", &[]), Some(39_600.0));
     assert_eq!(value(&text, "ballast_backup_location_available", &[]), Some(0.0));
+}
+
+#[test]
+fn lag_rises_while_a_status_is_stale_and_ends_with_the_promotion() {
+    let text = backup_text();
+    let of = |name| ["stale", "empty", "done"].map(|standby| value(&text, name, &[standby]));
+    assert_eq!(of("ballast_standby_lag_seconds"), [Some(3600.0), Some(7200.0), None]);
+    assert_eq!(of("ballast_standby_max_lag_seconds"), [Some(300.0), Some(93_600.0), None]);
+    assert_eq!(value(&text, "ballast_standby_phase", &["done", "Promoted"]), Some(1.0));
+    assert_eq!(value(&text, "ballast_schedule_continuous_lag_seconds", &[]), Some(60.0));
 }
 
 fn rewind_text() -> String {

@@ -1,14 +1,19 @@
-//! Backups, restores, schedules and backup locations.
+//! Backups, restores, schedules, standbys and backup locations.
 
 use std::collections::{BTreeMap, HashSet};
 
 use ballast_api::k8s::backup::SCHEDULE;
 use ballast_api::k8s::backup::extended::{INTACT, VolumeBackup, VolumeBackupLocation, VolumeRestore, VolumeSchedule};
+use ballast_api::k8s::standby::{Phase, VolumeStandby};
 use k8s_openapi::jiff::Timestamp;
 use kube::ResourceExt;
 
 use super::{Objects, phase_or};
 use crate::Samples;
+
+/// The defaults of a VolumeStandby's `spec.maxLagSeconds`.
+const MAX_CONTINUOUS_LAG: i64 = 300;
+const MAX_SCHEDULED_LAG: i64 = 26 * 3600;
 
 fn namespace(object: &impl ResourceExt) -> &str {
     object.meta().namespace.as_deref().unwrap_or_default()
@@ -21,6 +26,12 @@ fn seconds(time: Option<&String>) -> Option<i64> {
 
 fn created(backup: &VolumeBackup) -> Option<i64> {
     backup.metadata.creation_timestamp.as_ref().map(|time| time.0.as_second())
+}
+
+/// The age of `instant`, or else of the object. It is computed at each scrape, so it rises while a status is stale.
+fn lag(object: &impl ResourceExt, instant: Option<&String>, now: i64) -> Option<i64> {
+    let since = seconds(instant).or_else(|| Some(object.creation_timestamp()?.0.as_second()))?;
+    Some(now.saturating_sub(since).max(0))
 }
 
 fn phase(backup: &VolumeBackup) -> &str {
@@ -93,16 +104,42 @@ fn history(samples: &mut Samples, labels: &[(&'static str, &str)], group: &[&Vol
     }
 }
 
-pub(crate) fn schedules(samples: &mut Samples, schedules: &Objects<VolumeSchedule>) {
+pub(crate) fn schedules(samples: &mut Samples, schedules: &Objects<VolumeSchedule>, now: i64) {
     for schedule in schedules {
         let status = schedule.status.as_ref();
         let phase = phase_or(status.map(|status| &status.phase), "");
         let next = status.filter(|_| phase == "Active").and_then(|status| seconds(status.next_schedule_time.as_ref()));
         let phases = ["Active", "Suspended", "Invalid"];
+        let shipped = status.and_then(|status| status.continuous.as_ref()?.instant.as_ref());
+        let is_shipping = schedule.spec.continuous.is_some() && !schedule.spec.suspend;
+        let behind = if is_shipping { lag(&**schedule, shipped, now) } else { None };
         samples
             .with(&[("schedule", &schedule.name_any()), ("pvc_namespace", namespace(&**schedule))])
             .one_of("ballast_schedule_phase", "1 for the VolumeSchedule's phase.", ("phase", &phases), phase)
-            .set("ballast_schedule_next_timestamp_seconds", "When an active schedule runs next.", next);
+            .set("ballast_schedule_next_timestamp_seconds", "When an active schedule runs next.", next)
+            .set("ballast_schedule_continuous_lag_seconds", "Age of the newest state that was uploaded.", behind);
+    }
+}
+
+pub(crate) fn standbys(samples: &mut Samples, standbys: &Objects<VolumeStandby>, now: i64) {
+    for standby in standbys {
+        let phase = format!("{:?}", standby.phase());
+        let phases = ["Pending", "Following", "Rewinding", "Rewound", "Promoting", "Promoted", "Failed"];
+        let series = samples
+            .with(&[("standby", &standby.name_any()), ("pvc_namespace", namespace(&**standby))])
+            .one_of("ballast_standby_phase", "1 for the VolumeStandby's phase.", ("phase", &phases), &phase);
+        if matches!(standby.phase(), Phase::Promoted | Phase::Failed) {
+            continue;
+        }
+        let status = standby.status.as_ref();
+        let instant = status.and_then(|status| status.instant.as_ref());
+        // The first download takes as long as a restore, so it gets the longer limit.
+        let is_continuous = instant.is_some() && status.is_some_and(|status| status.earliest_time.is_some());
+        let default = if is_continuous { MAX_CONTINUOUS_LAG } else { MAX_SCHEDULED_LAG };
+        let limit = standby.spec.max_lag_seconds.unwrap_or(default);
+        series
+            .set("ballast_standby_lag_seconds", "Age of the state that the PVCs show.", lag(&**standby, instant, now))
+            .set("ballast_standby_max_lag_seconds", "A larger lag raises an alert.", limit);
     }
 }
 

@@ -38,13 +38,16 @@ pub fn watch(exporter: &Exporter, client: &Client, namespace: &str) -> JoinSet<(
     let backups = watches.start(Api::all(client.clone()));
     let restores = watches.start(Api::all(client.clone()));
     let schedules = watches.start(Api::all(client.clone()));
+    let standbys = watches.start(Api::all(client.clone()));
     let claims = watches.summarize::<Claim>(Api::all(client.clone()));
     exporter.collect(move |samples| {
         storage::volumes(samples, &lock(&volumes), &lock(&replicas), &lock(&claims));
         storage::pools(samples, &pools.state());
         storage::devices(samples, &devices.state());
-        backups::backups(samples, &backups.state(), &schedules.state(), Timestamp::now().as_second());
-        backups::schedules(samples, &schedules.state());
+        let now = Timestamp::now().as_second();
+        backups::backups(samples, &backups.state(), &schedules.state(), now);
+        backups::schedules(samples, &schedules.state(), now);
+        backups::standbys(samples, &standbys.state(), now);
         backups::restores(samples, &restores.state());
         backups::locations(samples, &locations.state());
     });
