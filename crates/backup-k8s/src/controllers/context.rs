@@ -15,6 +15,7 @@ use serde_json::{Value, json};
 use tokio::sync::Notify;
 
 use super::error::Error;
+use super::standby_pools::{Rpc, StandbyPools};
 use crate::model::{Options, UNAVAILABLE, access};
 use crate::services::{Bucket, Services};
 
@@ -47,6 +48,7 @@ pub(super) struct Context {
     pub(super) client: Client,
     pub(super) options: Options,
     pub(super) services: Arc<dyn Services>,
+    pub(super) standby_pools: Arc<dyn StandbyPools>,
     pub(super) events: Reporter,
     /// Held while Jobs are counted and one is created.
     pub(super) admission: tokio::sync::Mutex<()>,
@@ -60,7 +62,8 @@ impl Context {
     pub(super) fn new(client: Client, options: Options, services: Arc<dyn Services>) -> Self {
         let events = Reporter::new(client.clone(), "ballast-operator", &options.identity);
         let (admission, revert_start) = Default::default();
-        Self { client, options, services, events, admission, revert_start, sweep: Notify::new() }
+        let standby_pools = Arc::new(Rpc);
+        Self { client, options, services, standby_pools, events, admission, revert_start, sweep: Notify::new() }
     }
 
     /// A kind in Ballast's namespace.
@@ -93,6 +96,13 @@ impl Context {
         let patch = Patch::Merge(json!({"metadata": {"resourceVersion": object.resource_version()}, "status": new}));
         let api = self.beside::<K>(&*object);
         *object = api.patch_status(&object.name_any(), &PatchParams::default(), &patch).await?;
+        Ok(())
+    }
+
+    /// Merges annotations into the object, unless another has taken its name. A null removes one.
+    pub(super) async fn annotate<K: Object>(&self, object: &K, annotations: Value) -> Result<(), Error> {
+        let patch = Patch::Merge(json!({"metadata": {"uid": object.uid(), "annotations": annotations}}));
+        self.beside::<K>(object).patch(&object.name_any(), &PatchParams::default(), &patch).await?;
         Ok(())
     }
 

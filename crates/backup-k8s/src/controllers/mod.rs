@@ -10,18 +10,22 @@ mod pacer;
 mod restore;
 mod revert;
 mod schedule;
+mod standby;
+mod standby_pools;
 mod sweep;
 #[cfg(test)]
 mod tests;
 mod velero;
 mod verify;
 mod volumes;
+mod workers;
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use ballast_api::k8s::VolumeRevert;
 use ballast_api::k8s::backup::extended::{VolumeBackup, VolumeBackupLocation, VolumeRestore, VolumeSchedule};
+use ballast_api::k8s::standby::VolumeStandby;
 use ballast_kubeutil::{Priority, Workers};
 use futures_util::StreamExt as _;
 use futures_util::future::{BoxFuture, join_all};
@@ -54,8 +58,12 @@ const RECONCILE_TIMEOUT: Duration = Duration::from_secs(120);
 ///
 /// It waits for the CRDs and for the permission to list them, so an upgrade may add those later.
 pub fn run(client: Client, options: Options, services: Arc<dyn Services>) -> BoxFuture<'static, ()> {
+    run_with(Arc::new(Context::new(client, options, services)))
+}
+
+fn run_with(context: Arc<Context>) -> BoxFuture<'static, ()> {
     Box::pin(async move {
-        let context = Arc::new(Context::new(client.clone(), options, services));
+        let client = context.client.clone();
         let (backups, restores) = (Api::<VolumeBackup>::all(client.clone()), Api::<VolumeRestore>::all(client.clone()));
         let (schedules, locations) = (Api::<VolumeSchedule>::all(client), context.own::<VolumeBackupLocation>());
         until_served(&backups).await;
@@ -74,6 +82,7 @@ pub fn run(client: Client, options: Options, services: Arc<dyn Services>) -> Box
             control(restores, restore::reconcile, &context),
             control(schedules, schedule::reconcile, &context),
             control(locations, location::reconcile, &context),
+            control_once_served::<VolumeStandby, _>(standby::reconcile, context.clone()),
             Box::pin(sweep::run(context.clone())),
         ]);
         tokio::join!(reverts, others);
@@ -88,6 +97,19 @@ async fn until_served<K: Object>(api: &Api<K>) {
         }
         tokio::time::sleep(CRD_INTERVAL).await;
     }
+}
+
+/// For a kind that is newer than others, which must not wait for it.
+fn control_once_served<K, R>(reconcile: fn(Arc<K>, Arc<Context>) -> R, context: Arc<Context>) -> BoxFuture<'static, ()>
+where
+    K: Object + Unpin,
+    R: Future<Output = Result<Next, Error>> + Send + 'static,
+{
+    Box::pin(async move {
+        let api = Api::<K>::all(context.client.clone());
+        until_served(&api).await;
+        control(api, reconcile, &context).await;
+    })
 }
 
 fn control<K, R>(

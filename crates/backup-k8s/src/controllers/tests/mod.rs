@@ -4,6 +4,7 @@ mod csi;
 mod groups;
 mod revert;
 mod safety;
+mod standby;
 mod world;
 
 use std::time::Duration;

@@ -12,7 +12,9 @@ use ballast_api::k8s::records::volume_id;
 use ballast_api::k8s::{CStorPool, CStorVolume, CStorVolumeReplica, labels};
 use ballast_api::{PoolId, SnapshotId, VolumeId};
 use ballast_apisim::ApiSim;
-use ballast_backup::Damage;
+use ballast_backup::volume::SnapshotInfo;
+use ballast_backup::{BackupInfo, Damage};
+use ballast_standby::Catalog;
 use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::Deployment;
 use k8s_openapi::api::batch::v1::Job;
@@ -24,6 +26,7 @@ use serde::de::DeserializeOwned;
 use serde_json::{Value, from_value, json};
 use tokio::task::JoinSet;
 
+use crate::controllers::context::Context;
 use crate::job::{Action as Work, Order, Report, UndoStep};
 use crate::model::Options;
 use crate::services::{Bucket, CallError, Services, Stored};
@@ -35,6 +38,10 @@ pub(super) const SHOP: &str = "shop";
 pub(super) struct Data {
     pub(super) snapshots: HashMap<VolumeId, Vec<SnapshotStatus>>,
     pub(super) bucket: BTreeMap<String, Stored>,
+    /// The volume and the time of each backup that a Job has stored.
+    pub(super) taken: HashMap<String, (VolumeId, u64)>,
+    pub(super) catalog_reads: usize,
+    pub(super) standby: super::standby::Pools,
     /// The backup that each volume was filled from.
     pub(super) restored: HashMap<VolumeId, String>,
     pub(super) damaged: Vec<String>,
@@ -58,6 +65,8 @@ pub(super) struct Data {
     /// All Jobs but those of an undo.
     pub(super) jobs_fail: bool,
     pub(super) jobs_hang: bool,
+    /// As with a class that waits for the first consumer.
+    pub(super) needs_node: bool,
     /// As a provisioner from before backups would.
     pub(super) drops_annotation: bool,
 }
@@ -127,6 +136,33 @@ impl Services for World {
         Ok(self.data().damaged.clone())
     }
 
+    async fn catalog(&self, _: &Bucket, prefix: &str) -> Result<Catalog, CallError> {
+        self.data().catalog_reads += 1;
+        let data = self.data();
+        let info = |(name, stored): (&String, &Stored)| {
+            let (volume, taken_ms) = data.taken.get(name).copied().unwrap_or((VolumeId::from_bytes([9; 16]), 0));
+            let snapshot = SnapshotInfo {
+                volume_id: volume.to_string(),
+                volume_name: String::new(),
+                snapshot_id: name.clone(),
+                snapshot_name: String::new(),
+                // The simulated clock outruns the real one, by which a catalog ignores backups from the future.
+                taken_ms: taken_ms.saturating_sub(86_400_000),
+                size: stored.size,
+            };
+            BackupInfo {
+                name: name.parse().unwrap(),
+                snapshot,
+                labels: stored.labels.clone(),
+                created_ms: taken_ms,
+                base_snapshot_id: None,
+                data_bytes: stored.uploaded,
+                uploaded_bytes: stored.uploaded,
+            }
+        };
+        Ok(data.bucket.iter().filter(|(name, _)| name.starts_with(prefix)).map(info).collect())
+    }
+
     async fn describe(&self, _: &Bucket, name: &str) -> Result<Stored, CallError> {
         self.data().bucket.get(name).cloned().ok_or_else(|| CallError::Permanent(format!("no backup {name}")))
     }
@@ -156,8 +192,10 @@ impl World {
         tasks.spawn(async move {
             for run in 0..2 {
                 let connection = operator.sim.connect(&format!("operator-{run}"));
+                let mut context = Context::new(connection.client(), Options::new(OWN, "ballast:1"), operator.clone());
+                context.standby_pools = operator.clone();
                 tokio::select! {
-                    () = crate::run(connection.client(), Options::new(OWN, "ballast:1"), operator.clone()) => {}
+                    () = crate::controllers::run_with(Arc::new(context)) => {}
                     _ = connection.frozen(Duration::from_secs(86_400)) => {}
                 }
             }
@@ -207,7 +245,7 @@ impl World {
         }
         panic!(
             "not in five minutes: {what}\n{:#}",
-            json!(self.sim.snapshot(&["volumebackups", "volumerestores", "volumereverts"]))
+            json!(self.sim.snapshot(&["volumebackups", "volumerestores", "volumereverts", "volumestandbys"]))
         );
     }
 
@@ -227,6 +265,9 @@ impl World {
     }
 
     fn provision(&self, claim: &PersistentVolumeClaim) {
+        if self.data().needs_node && !claim.annotations().contains_key("volume.kubernetes.io/selected-node") {
+            return;
+        }
         let name = claim.labels().get("volume").cloned().unwrap_or_else(|| format!("pvc-{}", claim.name_any()));
         let mut annotations = json!({"openebs.io/content": if claim.name_any() == "db" { "used" } else { "blank" }});
         if let Some(restore) = claim.annotations().get(RESTORING).filter(|_| !self.data().drops_annotation) {
@@ -291,7 +332,9 @@ impl World {
             _ if data.jobs_fail => {}
             Work::Backup { volume, snapshot, labels, full } => {
                 data.full_backups += usize::from(full);
-                assert!(data.snapshots[&volume.id].iter().any(|held| held.snapshot == snapshot.to_bytes()));
+                let held = data.snapshots[&volume.id].iter().find(|held| held.snapshot == snapshot.to_bytes());
+                let taken = (volume.id, held.unwrap().taken_ms);
+                data.taken.insert(task.name.clone(), taken);
                 assert_eq!(volume.pools.len(), 1);
                 data.bucket.insert(task.name, Stored { size: 1 << 30, uploaded: 7, labels });
             }
@@ -302,6 +345,7 @@ impl World {
                 assert!(object.unwrap().annotations().contains_key(RESTORING), "a served volume was erased");
                 data.restored.insert(volume.id, task.name);
             }
+            Work::Ship { .. } | Work::Follow { .. } | Work::Promote { .. } => panic!("a worker is not a Job"),
             Work::Purge => _ = data.bucket.remove(&task.name),
             Work::Verify => data.verified.push(task.name),
         }
