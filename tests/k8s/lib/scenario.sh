@@ -10,6 +10,8 @@ PATH=$STATE/bin:$PATH
 SCENARIO=$(basename "$0" .sh)
 SCRATCH=$(mktemp -d "$STATE/scratch.XXXXXX")
 
+# A scenario or a helper may redefine this, to print more after a failure.
+show_details() { :; }
 show_cluster() {
   local node
   echo "---- the cluster when $SCENARIO failed ----"
@@ -19,6 +21,7 @@ show_cluster() {
     kubectl get nodes,pods,pv,pvc -A -o wide
     kubectl get events -A --sort-by=.metadata.creationTimestamp | tail -n 25
   } 2>&1 | cut -c1-300
+  show_details 2>&1 | cut -c1-1200
   echo "----"
 }
 scenario_ends() {

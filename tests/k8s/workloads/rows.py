@@ -8,6 +8,7 @@ import argparse
 import hashlib
 import itertools
 import signal
+import socket
 import sys
 import time
 from collections.abc import Iterator
@@ -94,6 +95,23 @@ def write(database: Database, ledger: Path, first: int, rate: int) -> None:
                 return
 
 
+def alternate(database: Database, timeline: Path, peer: tuple[str, int]) -> None:
+    """Commits row 1, has the peer store and echo line 1, commits row 2, and so on until it is killed.
+
+    The timeline gets the milliseconds since 1970 before each write, when all earlier ones are acknowledged.
+    """
+    with socket.create_connection(peer, TIMEOUT_SECONDS) as connection, timeline.open("a") as output:
+        responses = connection.makefile("rb")
+        for key in itertools.count(1):
+            print(time.time_ns() // 1_000_000, file=output, flush=True)
+            database.insert([(key, payload(key))])
+            print(time.time_ns() // 1_000_000, file=output, flush=True)
+            line = f"{key}\n".encode()
+            connection.sendall(line)
+            if responses.readline() != line:
+                sys.exit(f"the peer did not acknowledge line {key}")
+
+
 def read_ledger(ledger: Path) -> set[int]:
     return {int(line.split()[0]) for line in ledger.read_text().splitlines()}
 
@@ -122,6 +140,10 @@ def main() -> None:
     writing.add_argument("ledger", type=Path)
     writing.add_argument("--first", type=int, default=1, help="ID of the first row")
     writing.add_argument("--rate", type=int, required=True, help="maximum rows per second")
+    alternating = commands.add_parser("alternate")
+    alternating.add_argument("timeline", type=Path)
+    alternating.add_argument("peer")
+    alternating.add_argument("port", type=int)
     verifying = commands.add_parser("verify")
     verifying.add_argument("ledger", type=Path, nargs="+")
     verifying.add_argument("--optional", type=Path, help="ledger of rows that may also exist")
@@ -138,6 +160,8 @@ def main() -> None:
             print(database.version())
         case "write":
             write(database, options.ledger, options.first, options.rate)
+        case "alternate":
+            alternate(database, options.timeline, (options.peer, options.port))
         case "verify":
             required = set().union(*map(read_ledger, options.ledger))
             optional = read_ledger(options.optional) if options.optional else set()
