@@ -97,6 +97,8 @@ pub struct Cluster {
     options: Options,
     dir: TempDir,
     supervisor: Option<Child>,
+    /// A standby volume, for whose target [`Self::wait_whole`] does not wait.
+    pub unserved: Option<&'static str>,
 }
 
 impl Cluster {
@@ -109,7 +111,7 @@ impl Cluster {
 
     /// A cluster that has not been started yet.
     pub fn stopped(options: Options) -> Result<Self> {
-        Ok(Self { options, dir: scratch::directory()?, supervisor: None })
+        Ok(Self { options, dir: scratch::directory()?, supervisor: None, unserved: None })
     }
 
     /// The data directory.
@@ -226,7 +228,7 @@ impl Cluster {
             let result = self.status();
             if let Ok(status) = &result {
                 let expected = self.options.volumes.iter().all(|(name, _)| status.volume(name).is_some());
-                if status.is_whole() && expected && self.portal_is_reachable() {
+                if status.is_whole_with(self.unserved) && expected && self.portal_is_reachable() {
                     return result;
                 }
             }

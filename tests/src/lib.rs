@@ -2,6 +2,7 @@
 //!
 //! * [`cluster`] - runs `ballast up` in a temporary directory, and kills its processes by name
 //! * [`targets`] - the roles of a target and its standby, and handovers
+//! * [`standby`] - runs shippers and followers, and reads the instant of a standby volume
 //! * [`lan`] - standalone pools and a target in network namespaces, with faulty links and slow disks
 //! * [`load`] - a workload that verifies the contents of every sector (`tools/checkload.c`)
 //! * [`mod@bench`] - the benchmark workload (`tools/iobench.c`)
@@ -34,6 +35,7 @@ pub mod mounted;
 pub mod process;
 pub mod runner;
 pub mod scratch;
+pub mod standby;
 pub mod status;
 pub mod strike;
 pub mod targets;

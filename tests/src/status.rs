@@ -105,8 +105,14 @@ impl Status {
 
     /// Whether all processes are running, and every volume is healthy with each replica a leader or follower.
     pub fn is_whole(&self) -> bool {
+        self.is_whole_with(None)
+    }
+
+    /// The same, but the volume `unserved` needs only its replicas.
+    pub(crate) fn is_whole_with(&self, unserved: Option<&str>) -> bool {
+        let has_right_state = |volume: &Volume| volume.state == "Healthy" || unserved == Some(volume.name.as_str());
         self.processes.iter().all(|process| process.state == "running" && process.pid.is_some())
-            && self.volumes.iter().all(Volume::is_whole)
+            && self.volumes.iter().all(|volume| has_right_state(volume) && volume.has_all_replicas())
     }
 }
 
@@ -116,9 +122,8 @@ impl Volume {
         self.replicas.iter().find(|replica| replica.role == "leader").map(|replica| replica.pool.as_str())
     }
 
-    fn is_whole(&self) -> bool {
-        self.state == "Healthy"
-            && self.leader().is_some()
+    fn has_all_replicas(&self) -> bool {
+        self.leader().is_some()
             && self.replicas.iter().all(|replica| matches!(replica.role.as_str(), "leader" | "follower"))
     }
 }

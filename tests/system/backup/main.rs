@@ -9,6 +9,7 @@ mod interrupted;
 mod restore;
 mod rig;
 mod roundtrip;
+mod standby;
 mod unmounted;
 
 use std::process::ExitCode;
@@ -28,6 +29,7 @@ fn main() -> ExitCode {
             "a_missing_repository_is_replaced_only_on_request",
             unmounted::a_missing_repository_is_replaced_only_on_request,
         ),
+        ("a_standby_is_promoted_without_its_repository", standby::is_promoted_without_its_repository),
         ("backups_outlive_their_cluster", || with_s3(roundtrip::backups_outlive_their_cluster)),
         ("an_interrupted_backup_damages_nothing_and_resumes", interrupted::damages_nothing_and_resumes),
         ("a_killed_s3_server_damages_nothing", interrupted::survives_kills_of_the_server),

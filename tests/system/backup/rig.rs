@@ -105,12 +105,17 @@ impl Repository {
         self
     }
 
-    /// `ballast backup ...`, with no settings or proxies from the caller's environment.
+    /// `ballast backup ...`
     pub(crate) fn command(&self, cluster: &Cluster, arguments: &[&str]) -> Result<Command> {
+        self.ballast(cluster, &[&["backup"], arguments].concat())
+    }
+
+    /// `ballast ...`, with no settings or proxies from the caller's environment.
+    pub(crate) fn ballast(&self, cluster: &Cluster, arguments: &[&str]) -> Result<Command> {
         let mut command = process::bound("env");
         command.arg("-i").args(self.0.iter().map(|(name, value)| format!("{name}={value}")));
         command.arg(format!("BALLAST_DATA_DIR={}", cluster.data_dir().display()));
-        command.arg(tools::ballast()?).arg("backup").args(arguments);
+        command.arg(tools::ballast()?).args(arguments);
         Ok(command)
     }
 

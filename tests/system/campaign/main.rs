@@ -17,6 +17,7 @@ mod network;
 mod operations;
 mod preload;
 mod rig;
+mod standby;
 mod undo;
 
 use std::env;

@@ -5,13 +5,13 @@ use ballast_api::Frontend;
 use ballast_test_support::Rng;
 
 use crate::rig::{Contents, Rig};
-use crate::undo;
+use crate::{standby, undo};
 
 /// It starts with the load running, and may leave it paused.
 type Operation = fn(&mut Rig, &mut Rng) -> Result<()>;
 
 /// Those that delete a replica are listed twice.
-pub(crate) const OPERATIONS: [(&str, Operation); 21] = [
+pub(crate) const OPERATIONS: [(&str, Operation); 22] = [
     ("scale", scale),
     ("scale", scale),
     ("drain", drain),
@@ -31,6 +31,7 @@ pub(crate) const OPERATIONS: [(&str, Operation); 21] = [
     ("undo after a killed revert", undo::killed_revert),
     ("undo in a full pool", undo::full_pool),
     ("backup", backup),
+    ("promote a standby", standby::promote),
     ("export", export),
     (CHANGE_PROTOCOL, change_protocol),
 ];

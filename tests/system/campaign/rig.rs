@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::fs;
 use std::path::PathBuf;
-use std::process::Command;
+use std::process::{Command, Output};
 use std::thread::{scope, sleep};
 use std::time::Duration;
 
@@ -12,7 +12,8 @@ use ballast_api::Frontend;
 use ballast_test_support::Rng;
 use ballast_tests::cluster::{Cluster, Options, own_portal};
 use ballast_tests::load::{CheckedLoad, LoadOptions, Report, verify_again};
-use ballast_tests::process::{self, PATIENCE as TIMEOUT};
+use ballast_tests::process::{self, PATIENCE as TIMEOUT, Signal};
+use ballast_tests::standby::Worker;
 use ballast_tests::targets::Pair;
 use ballast_tests::tools;
 use fuser::BackgroundSession;
@@ -36,6 +37,8 @@ pub(crate) struct Contents(pub(crate) String);
 pub(crate) struct Rig {
     /// `None` while an operation needs the volume unused.
     load: Option<CheckedLoad>,
+    /// Commands that write to the pools beside the load.
+    pub(crate) workers: Vec<Worker>,
     options: LoadOptions,
     pub(crate) cluster: Cluster,
     mounts: Vec<BackgroundSession>,
@@ -87,6 +90,7 @@ impl Rig {
         network.configure(&mut up)?;
         let mut rig = Self {
             load: None,
+            workers: Vec::new(),
             options,
             cluster,
             mounts,
@@ -169,6 +173,11 @@ impl Rig {
 
     /// Runs a command during faults, and waits for the cluster to recover. Returns whether it succeeded.
     pub(crate) fn attempt(&mut self, line: &str, random: &mut Rng) -> Result<bool> {
+        Ok(self.run_during_faults(line, random)?.status.success())
+    }
+
+    /// Like [`Self::attempt`], but returns the command's output.
+    pub(crate) fn run_during_faults(&mut self, line: &str, random: &mut Rng) -> Result<Output> {
         self.network.attach()?;
         let holders = self.holders()?;
         let pools = [&holders[..1], &holders[..1], &holders, &Vec::from_iter(0..POOLS.len())].concat();
@@ -213,7 +222,7 @@ impl Rig {
         }
         let is_online = || self.cluster.pools().is_ok_and(|pools| pools.iter().all(|pool| pool.state == "Online"));
         ensure!(process::wait_until(TIMEOUT, is_online), "a pool did not recover: {:?}", self.cluster.pools());
-        Ok(output.status.success())
+        Ok(output)
     }
 
     /// Like [`Self::attempt`], but repeats a failed command once the faults have ended.
@@ -230,6 +239,7 @@ impl Rig {
         // A write in flight may have only one copy.
         let was_running = self.load.as_ref().is_some_and(|load| !load.is_paused());
         self.load.as_mut().map(CheckedLoad::pause).transpose()?;
+        self.workers.iter().for_each(|worker| worker.signal(Signal::STOP));
         // Time for the journals to be sealed. Before that, rot looks like a torn write.
         sleep(Duration::from_millis(1500));
         let status = self.cluster.wait_whole(TIMEOUT)?;
@@ -242,6 +252,7 @@ impl Rig {
         } else {
             println!("campaign: no rot, because a block may have only one copy");
         }
+        self.workers.iter().for_each(|worker| worker.signal(Signal::CONT));
         if was_running {
             self.load()?.resume()?;
         }

@@ -1,0 +1,66 @@
+//! Two local instances that share only a directory.
+
+use std::fs;
+
+use anyhow::ensure;
+use ballast_tests::cluster::{Cluster, Options};
+use ballast_tests::process::{self, PATIENCE};
+use ballast_tests::runner::{Outcome, TestResult};
+use ballast_tests::standby::{Worker, now_ms, reported_ms, wait_for_backup, wait_past};
+use ballast_tests::{initiator, skip_if};
+
+use crate::rig::{MIB, Model, Repository, missing_initiator, volume};
+
+pub(crate) fn is_promoted_without_its_repository() -> TestResult {
+    skip_if!(missing_initiator());
+    let options = || Options { pools: 1, replicas: 1, pool_size: "256Mi", ..Options::with_volumes(&[("disk", "4Mi")]) };
+    let (source, mut site) = (Cluster::start(options())?, Cluster::start(options())?);
+    let directory = source.scratch().join("repository");
+    let repository = Repository::directory(&directory);
+    let command = |cluster: &Cluster, line: &str| repository.ballast(cluster, &line.split(' ').collect::<Vec<_>>());
+    let run = |cluster: &Cluster, line: &str| process::run(&mut command(cluster, line)?, PATIENCE);
+    let start =
+        |cluster: &Cluster, line: &str| Worker::start(&command(cluster, line)?, cluster.scratch().join("worker.log"));
+    let follow = "standby follow copy=disk --replicas 1";
+
+    let mut model = Model::new(4 * MIB)?;
+    let blank = model.clone();
+    model.fill(&source, 3 * MIB)?;
+    let mut workers = vec![start(&source, "backup ship disk --interval 1")?];
+    wait_for_backup(command(&source, "backup list")?, &workers)?;
+    let refusal = process::run_any(&mut command(&site, "standby follow disk --replicas 1")?, PATIENCE)?;
+    ensure!(!refusal.status.success() && String::from_utf8_lossy(&refusal.stderr).contains("exists"), "{refusal:?}");
+    workers.push(start(&site, follow)?);
+    wait_past(&site, "copy", 0, &workers)?;
+
+    volume(&source, &["grow", "disk", "8Mi"])?;
+    model.bytes.resize(8 * MIB, 0);
+    model.scatter(&source)?;
+    let (earlier, written_ms) = (model.clone(), now_ms()?);
+    wait_past(&site, "copy", written_ms, &workers)?;
+    let second = now_ms()?.div_ceil(1000);
+
+    drop(workers.pop());
+    site.kill_everything()?;
+    site.unserved = Some("copy");
+    site.up()?;
+    ensure!(initiator::capacity(&site.url("copy")).is_err(), "a standby is served after a restart");
+    workers.push(start(&site, follow)?);
+    wait_past(&site, "copy", second * 1000, &workers)?;
+    model.scatter(&source)?;
+    wait_past(&site, "copy", now_ms()?, &workers)?;
+    let drilled_ms = reported_ms(&run(&site, "standby drill copy --json")?)?;
+    wait_past(&site, "copy", drilled_ms, &workers)?;
+
+    drop(workers);
+    run(&source, "backup unship disk")?;
+    run(&site, &format!("{follow} --to @{second}"))?;
+    fs::remove_dir_all(&directory)?;
+    drop(source);
+    let promoted_ms = reported_ms(&run(&site, "standby promote copy --rewound --yes --json")?)?;
+    ensure!((written_ms..=second * 1000).contains(&promoted_ms), "a rewind to @{second} gave {promoted_ms}");
+    earlier.expect(&site, "copy")?;
+    model.expect(&site, "copy-drill")?;
+    blank.expect(&site, "disk")?;
+    Ok(Outcome::Passed)
+}
