@@ -67,4 +67,10 @@ pub enum Error {
     /// A PVC's history was not read, frozen, released, opened or searched.
     #[error("{0}")]
     History(String),
+    /// A namespace cannot be restored.
+    #[error("{0}")]
+    Restore(String),
+    /// A standby was not cloned, rewound or promoted.
+    #[error("{0}")]
+    Standby(String),
 }

@@ -26,6 +26,8 @@ mod import;
 mod lists;
 #[cfg(feature = "kubernetes")]
 mod mover;
+#[cfg(feature = "kubernetes")]
+mod namespaces;
 mod output;
 #[cfg(feature = "kubernetes")]
 mod revert;
@@ -33,6 +35,8 @@ mod revert;
 mod scope;
 #[cfg(feature = "kubernetes")]
 mod session;
+#[cfg(feature = "kubernetes")]
+mod standby;
 #[cfg(feature = "kubernetes")]
 mod status;
 pub mod text;
@@ -53,8 +57,12 @@ pub use export::{Export, Restore};
 pub use history::Explore;
 #[cfg(feature = "kubernetes")]
 pub use import::Import;
+#[cfg(feature = "kubernetes")]
+pub use namespaces::RestoreNamespace;
 pub use output::Output;
 #[cfg(feature = "kubernetes")]
 pub use revert::{Change, How};
 #[cfg(feature = "kubernetes")]
 pub use session::Session;
+#[cfg(feature = "kubernetes")]
+pub use standby::Standby;

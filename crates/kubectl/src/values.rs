@@ -11,6 +11,8 @@ pub(crate) enum ValueError {
     Name,
     #[error("a namespace has 1 to 63 lower-case letters, digits and inner dashes")]
     Namespace,
+    #[error("a suffix has 1 to 32 lower-case letters, digits and inner dashes")]
+    Suffix,
     #[error("write OLD=NEW")]
     Mapping,
     #[error("write a time from 1s to 60m")]
@@ -27,6 +29,10 @@ pub(crate) fn object_name(text: &str) -> Result<String, ValueError> {
 pub(crate) fn namespace(text: &str) -> Result<String, ValueError> {
     let name = trim(text);
     is_namespace_name(name).then(|| name.to_owned()).ok_or(ValueError::Namespace)
+}
+
+pub(crate) fn suffix(text: &str) -> Result<String, ValueError> {
+    namespace(text).ok().filter(|suffix| suffix.len() <= 32).ok_or(ValueError::Suffix)
 }
 
 pub(crate) fn mapping(text: &str) -> Result<(String, String), ValueError> {

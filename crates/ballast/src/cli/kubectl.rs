@@ -34,6 +34,10 @@ pub(crate) enum KubectlCommand {
     Export(Box<super::export::ExportArgs>),
     /// Recreate exported PVCs with Ballast, under their names
     Restore(Box<super::export::RestoreClaimsArgs>),
+    /// Restore or follow the latest backups of whole namespaces
+    RestoreNamespace(ballast_kubectl::RestoreNamespace),
+    /// List, test, rewind and promote standbys
+    Standby(ballast_kubectl::Standby),
     /// Serve a read-only web dashboard for the cluster
     Dashboard(ListenArg),
 }

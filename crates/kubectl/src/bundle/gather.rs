@@ -23,10 +23,12 @@ fn queries(namespace: &str) -> Vec<Query> {
         "blockdeviceclaims",
         "volumebackuplocations",
         "volumebackups",
+        "volumebackupsources",
         "volumehistories",
         "volumerestores",
         "volumereverts",
         "volumeschedules",
+        "volumestandbys",
     ];
     let others: [(&str, &[&str]); 4] = [
         ("cstor.openebs.io/v1", &["cstorpoolclusters", "cstorpoolinstances", "cstorvolumepolicies"]),

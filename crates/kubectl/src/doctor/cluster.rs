@@ -14,7 +14,7 @@ use serde_json::Value;
 use super::{Check, Facts, Finding, Listed, Verdict, check, items, name, string};
 use crate::version::{OLDEST_KUBERNETES, major_minor, too_old};
 
-const IN_TREE: &str = "openebs.io/provisioner-iscsi";
+pub(crate) const IN_TREE: &str = "openebs.io/provisioner-iscsi";
 
 pub(super) fn checks(facts: &Facts) -> Vec<Check> {
     let mut checks = vec![

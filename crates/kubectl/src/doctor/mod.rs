@@ -14,6 +14,7 @@ use kube::ResourceExt as _;
 use serde::Serialize;
 use serde_json::Value;
 
+pub(crate) use self::cluster::IN_TREE;
 use crate::text::Table;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]

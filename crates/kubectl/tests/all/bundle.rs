@@ -45,6 +45,9 @@ async fn no_planted_secret_is_in_the_bundle() {
     cluster.put(STORAGE, "StorageClass", "fast", json!({"parameters": parameters})).await;
     let location = json!({"spec": {"endpoint": "https://key:PLANTED-15@s3.example", "secretName": "s3-keys"}});
     cluster.put(BALLAST, "VolumeBackupLocation", "storage/s3", location).await;
+    for kind in ["VolumeBackupSource", "VolumeStandby"] {
+        cluster.put(BALLAST, kind, "shop/db", json!({"spec": {"location": "offsite"}})).await;
+    }
     let about = json!({"apiVersion": BALLAST, "kind": "CStorVolume", "namespace": "storage", "name": "pvc-1"});
     let event = json!({"involvedObject": about, "message": "login with PLANTED-3 failed"});
     cluster.put("v1", "Event", "storage/a", event).await;
@@ -66,6 +69,8 @@ async fn no_planted_secret_is_in_the_bundle() {
         ("objects/storageclasses.json", &["luks-key"]),
         ("objects/volumeattachments.json", &["chapSecret"]),
         ("objects/volumebackuplocations.json", &["@s3.example", "s3-keys"]),
+        ("objects/volumebackupsources.json", &["offsite"]),
+        ("objects/volumestandbys.json", &["offsite"]),
         ("objects/cstorvolumes.json", &["pvc-1", "shop"]),
         ("objects/events.json", &["login with [redacted] failed"]),
         ("overview.json", &["login with [redacted] failed"]),

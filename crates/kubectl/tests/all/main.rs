@@ -6,6 +6,8 @@ mod cluster;
 mod doctor;
 mod history;
 mod import;
+mod namespaces;
 mod nodes;
 mod revert;
+mod standby;
 mod views;

@@ -8,6 +8,7 @@ use ballast_kubectl::text::escape;
 use ballast_kubectl::{Command, Output, Session};
 use tokio::sync::{mpsc, oneshot, watch};
 
+use crate::cli::confirm;
 use crate::cli::kubectl::{KubectlArgs, KubectlCommand};
 use crate::output::{progress, try_print};
 
@@ -30,6 +31,11 @@ async fn execute(args: KubectlArgs) -> anyhow::Result<()> {
         }
         KubectlCommand::Restore(own) => {
             show(own.restore.run(&args.options, own.repository.settings()?, &progress).await?, "").map(drop)
+        }
+        KubectlCommand::RestoreNamespace(restore) => show(restore.run(&args.options, &progress).await?, "").map(drop),
+        KubectlCommand::Standby(standby) => {
+            let agrees = |question: &str| confirm::agrees(question).unwrap_or(false);
+            show(standby.run(&args.options, &progress, &agrees).await?, "").map(drop)
         }
         KubectlCommand::Dashboard(address) => {
             serve(&Session::connect(&args.options).await?, Dashboard::bind(address.listen)?).await
