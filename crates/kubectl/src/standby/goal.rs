@@ -35,7 +35,10 @@ pub(super) fn has_begun_promotion(standby: &VolumeStandby) -> bool {
 impl Goal<'_> {
     pub(super) fn patch(self, standby: &VolumeStandby) -> Value {
         // A promotion that waits for another time must not start at this one.
-        let set_time = |time: Option<&str>, typed: Option<&str>| json!({"metadata": {"annotations": {TYPED_TIME: typed}}, "spec": {"time": time, "promote": false}});
+        let set_time = |time: Option<&str>, typed: Option<&str>| {
+            let spec = json!({"time": time, "promote": false});
+            json!({"metadata": {"annotations": {TYPED_TIME: typed}}, "spec": spec})
+        };
         let mut patch = match self {
             Self::Drill(suffix) => json!({"spec": {"drill": suffix}}),
             Self::Rewind { time, typed } => set_time(Some(time), typed),
