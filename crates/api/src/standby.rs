@@ -12,7 +12,21 @@ pub const MAX_SNAPSHOTS: usize = 64;
 /// The most points in one `StandbyView`.
 pub const MAX_POINTS: usize = 300;
 
-/// Whether a snapshot belongs to a standby or a continuous backup, and not to a user.
+/// Whether a snapshot belongs to a standby or a continuous backup, and not to a user. Such a name also ends with a
+/// UUID, because released versions let users choose these prefixes.
 pub fn is_internal(snapshot_name: &str) -> bool {
     [STANDBY_PREFIX, SHIPPING_PREFIX].iter().any(|prefix| snapshot_name.starts_with(prefix))
+        && snapshot_name.rsplit('/').next().is_some_and(|last| last.parse::<crate::SnapshotId>().is_ok())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_users_name_with_the_same_prefix_is_not_internal() {
+        let id = crate::SnapshotId::random();
+        let names = [format!("standby/step/{id}"), "shipping/march".into(), format!("mine/{id}")];
+        assert_eq!(names.map(|name| is_internal(&name)), [true, false, false]);
+    }
 }

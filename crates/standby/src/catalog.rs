@@ -73,6 +73,12 @@ impl Catalog {
         Ok(())
     }
 
+    /// Sets [`Self::damaged`], for a catalog that was collected from another process's listing.
+    #[must_use]
+    pub fn with_damaged(self, damaged: Vec<BackupName>) -> Self {
+        Self { damaged, ..self }
+    }
+
     /// All readable backups, by name.
     pub fn backups(&self) -> impl Iterator<Item = &BackupInfo> {
         self.backups.values()

@@ -2,6 +2,7 @@
 
 use ballast_api::VolumeId;
 use ballast_api::rewind::MAX_GROUP_MEMBERS;
+use ballast_backup::Settings;
 use ballast_backup_volume::Error as CopyError;
 use serde::{Deserialize, Serialize};
 
@@ -111,6 +112,19 @@ impl Error {
     }
 }
 
+impl Problem {
+    /// A store's response may quote its keys, and tenants read the status.
+    pub(crate) fn redacted(error: &Error, settings: &Settings) -> Self {
+        let mut message = error.to_string();
+        if let Some(keys) = &settings.credentials {
+            for secret in keys.session_token.iter().chain([&keys.secret_access_key, &keys.access_key_id]) {
+                message = message.replace(secret, "[redacted]");
+            }
+        }
+        Self { cause: error.cause(), message: message.chars().take(MAX_MESSAGE).collect() }
+    }
+}
+
 impl From<&Error> for Problem {
     fn from(error: &Error) -> Self {
         Self { cause: error.cause(), message: error.to_string().chars().take(MAX_MESSAGE).collect() }
@@ -130,5 +144,21 @@ impl From<CopyError> for Error {
 impl From<ballast_backup::Error> for Error {
     fn from(error: ballast_backup::Error) -> Self {
         CopyError::from_backup(error).into()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use ballast_backup::{Credentials, Location};
+
+    use super::*;
+
+    #[test]
+    fn a_stored_problem_has_no_keys() {
+        let mut settings = Settings::new(Location::parse("s3://bucket").unwrap());
+        settings.credentials =
+            Some(Credentials { access_key_id: "KEY".into(), secret_access_key: "SECRET".into(), session_token: None });
+        let error = ballast_backup::Error::Denied { object: "catalog".into(), reason: "KEY is unknown".into() };
+        assert!(Problem::redacted(&error.into(), &settings).message.ends_with(": [redacted] is unknown"));
     }
 }

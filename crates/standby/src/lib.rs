@@ -24,7 +24,7 @@ pub use drill::{Held, hold, release};
 pub use error::{Cause, Error, Problem};
 pub use follow::{FollowOptions, follow};
 pub use promote::{Promoted, forget_promotion, promote, promoted};
-pub use ship::{Report, ShipOptions, Shipment, retain_streams, ship};
+pub use ship::{Report, ShipOptions, Shipment, retain_streams, ship, stream_prefix};
 pub use status::{Status, status};
 pub use time::{now_ms, rfc3339};
 pub use volume::Volume;

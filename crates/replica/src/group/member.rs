@@ -376,7 +376,7 @@ impl Member {
         &self.write_pause
     }
 
-    pub(super) fn transfers(&self) -> &Transfers {
+    pub(crate) fn transfers(&self) -> &Transfers {
         &self.transfers
     }
 

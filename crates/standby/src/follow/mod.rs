@@ -52,10 +52,11 @@ pub async fn follow(settings: &Settings, members: Vec<(Volume, Origin)>, options
         if error.cause() == Cause::Refused {
             return error;
         }
-        tracing::warn!(%error, "the standby cannot advance");
+        let found = Problem::redacted(&error, settings);
+        tracing::warn!(error = found.message, "the standby cannot advance");
         follower.planner.failed(&error);
         follower.failures += 1;
-        problem = Some(Problem::from(&error));
+        problem = Some(found);
         sleep(options.poll).await;
     }
 }

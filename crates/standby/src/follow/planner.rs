@@ -141,7 +141,23 @@ impl Planner {
             routes.into_iter().partition(|route| Some(route.instant_ms) > reached && !is_passed(route));
         // An interrupted download comes first, or newer backups could keep it from ever finishing.
         let downloading = states.iter().find_map(|state| Some(state.download.as_ref()?.instant_ms));
-        newer.sort_by_key(|route| (Some(route.instant_ms) == downloading, route.position.is_some()));
+        let is_resumed = |route: &Route| route.backup().map(|backup| backup.snapshot.taken_ms) == downloading;
+        if step.is_some() {
+            newer.sort_by_key(|route| (is_resumed(route), route.position.is_some()));
+        } else {
+            // A promotion may be waiting for the first step, so that must reach the newest state.
+            newer.sort_by_key(is_resumed);
+            if let Some((start, mut route)) =
+                newer.iter().rev().find_map(|route| Some((route.position?, route.clone())))
+            {
+                route.start = Start::Journal(start);
+                if self.may_try(&route, obstacle) {
+                    route.extend(repository, MAX_SEGMENTS, u64::MAX, self.until_ms).await?;
+                    newer.push(route);
+                }
+            }
+            newer.sort_by_key(|route| (is_resumed(route), route.instant_ms));
+        }
         while let Some(route) = newer.pop() {
             if (route.position.is_some() || !prefers_journal) && self.may_try(&route, obstacle) {
                 return Ok(Some(route));

@@ -30,6 +30,7 @@ pub(super) enum Start {
     Journal(Position),
 }
 
+#[derive(Clone)]
 pub(super) struct Route {
     pub(super) start: Start,
     pub(super) legs: Vec<Leg>,
@@ -60,6 +61,11 @@ impl Route {
     pub(super) fn from_step(position: Position, instant_ms: u64, sources: Vec<String>) -> Self {
         let legs = sources.into_iter().map(|source| Leg { source, ..Leg::default() }).collect();
         Self { start: Start::Journal(position), legs, instant_ms, position: Some(position), is_cut: false }
+    }
+
+    /// The first volume's backup. The others have the same instant and journal.
+    pub(super) fn backup(&self) -> Option<&BackupInfo> {
+        self.legs[0].backup.as_ref()
     }
 
     pub(super) fn has_increments(&self) -> bool {

@@ -50,28 +50,46 @@ pub(super) async fn apply(group: &mut Group, repository: &Repository, catalog: &
         written.extend(try_join_all(copies).await?);
     }
 
-    let is_rewound =
-        until_ms.is_some() && current(&before, None).is_some_and(|step| step.instant_ms > route.instant_ms);
-    let key = Key::random();
+    let newest_ms = current(&before, None).map(|step| step.instant_ms);
+    let keys = [Key::random(), Key::random()];
     let commit = |index: usize, state: &mut State| {
-        let (leg, (snapshot, lineage)) = (&route.legs[index], written[index]);
-        state.steps.push(Step {
-            key,
+        let (leg, Written { anchor, end }) = (&route.legs[index], written[index]);
+        let is_rewound = until_ms.is_some() && newest_ms > Some(route.instant_ms);
+        if let (Some((snapshot, lineage)), Some(backup)) = (anchor, &leg.backup) {
+            state.steps.push(Step {
+                key: keys[0],
+                snapshot,
+                instant_ms: backup.snapshot.taken_ms,
+                backed_up: Some(backup.snapshot.snapshot_id.clone()),
+                lineage: Some(lineage),
+                position: backup.journal(),
+                is_rewound,
+            });
+        }
+        state.steps.extend(end.map(|snapshot| Step {
+            key: keys[1],
             snapshot,
             instant_ms: route.instant_ms,
             backed_up: leg.backed_up.clone(),
-            lineage,
+            lineage: None,
             position: if route.is_cut { None } else { route.position },
             is_rewound,
-        });
+        }));
         state.source = Some(leg.source.clone());
-        state.clean = Some(key);
+        state.clean = state.steps.last().map(|step| step.key);
         state.applied_ms = now_ms();
         state.download = None;
         state.problem = None;
     };
     group.update(commit).await?;
     group.prune(true).await
+}
+
+/// The snapshots after a route's backup, and after its increments.
+#[derive(Clone, Copy, Default)]
+struct Written {
+    anchor: Option<(SnapshotId, Lineage)>,
+    end: Option<SnapshotId>,
 }
 
 /// The writes to one volume.
@@ -89,9 +107,9 @@ impl Transfer<'_> {
         &self.group.states()[self.index]
     }
 
-    async fn run(self, route: &Route, from: Option<Key>) -> Result<(SnapshotId, Option<Lineage>)> {
+    async fn run(self, route: &Route, from: Option<Key>) -> Result<Written> {
         let (leg, writer) = (&route.legs[self.index], &self.group.writers[self.index]);
-        let mut lineage = None;
+        let (volume, mut written) = (&self.group.volumes[self.index], Written::default());
         if let Some(backup) = &leg.backup {
             let runs = self.repository.runs(backup).await?;
             if let Some((step, base)) = self.find_base(&runs).await? {
@@ -103,15 +121,16 @@ impl Transfer<'_> {
                     self.forget_download().await?;
                 }
             }
-            lineage = Some(runs.lineage());
+            written.anchor = Some((volume.take(STEPS).await?, runs.lineage()));
         } else {
             self.return_to(from.and_then(|key| self.state().step(key)).ok_or(Error::Empty)?).await?;
         }
         if let (Some(position), true) = (route.position, route.has_increments()) {
             self.repository.replay(position, &leg.increments, writer).await?;
-            lineage = None;
+            written.end = Some(volume.take(STEPS).await?);
         }
-        Ok((self.group.volumes[self.index].take(STEPS).await?, lineage))
+        assert!(written.anchor.is_some() || written.end.is_some(), "a route has a backup or an increment");
+        Ok(written)
     }
 
     /// The newest step that `runs` extend. If its runs were merged since, its backup has the new ones.

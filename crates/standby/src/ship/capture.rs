@@ -17,7 +17,8 @@ pub(super) struct Capture {
     pub(super) window_s: u32,
 }
 
-pub(super) fn prefix(stream: &str) -> String {
+/// Starts the names of the snapshots of the continuous backup with this stream.
+pub fn prefix(stream: &str) -> String {
     format!("{SHIPPING_PREFIX}{:08x}/", crc32fast::hash(stream.as_bytes()))
 }
 

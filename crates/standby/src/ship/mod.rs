@@ -15,7 +15,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use self::capture::Capture;
-pub use self::capture::retain_streams;
+pub use self::capture::{prefix as stream_prefix, retain_streams};
 use self::checkpoint::Checkpoints;
 pub use self::checkpoint::Shipment;
 use crate::error::{Cause, Error, Problem, Result};

@@ -61,10 +61,13 @@ async fn internal_snapshots_are_hidden_and_reserved_and_block_no_rollback() {
     let (cluster, db) = (&session.cluster, name("db"));
     session.create("db", 1).await.unwrap();
     cluster.take_snapshot(&db, "mine".into()).await.unwrap();
-    assert!(cluster.take_snapshot(&db, "shipping/mine".into()).await.is_err());
+    assert!(cluster.take_snapshot(&db, format!("shipping/{}", ballast_api::SnapshotId::random())).await.is_err());
     for pool in &fixture.pools {
         for replica in pool.state().replicas.values_mut() {
-            replica.snapshots.push(SnapshotStatus { name: "shipping/1".into(), ..SnapshotStatus::default() });
+            replica.snapshots.push(SnapshotStatus {
+                name: format!("shipping/{}", ballast_api::SnapshotId::random()),
+                ..SnapshotStatus::default()
+            });
         }
     }
     assert_eq!(cluster.list_snapshots(&db).await.unwrap().len(), 1);

@@ -1,0 +1,7 @@
+//! Two sites with real pools in this process, and a repository in a directory.
+#![allow(clippy::unwrap_used)]
+
+mod acceptance;
+mod model;
+mod site;
+mod world;
