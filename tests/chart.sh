@@ -151,7 +151,7 @@ if command -v helm >/dev/null; then
   ok "the backup age can be set" renders "vector(7200)" --set metrics.rules.enabled=true,metrics.rules.backupMaxAgeHours=2
   ok "equal host ports are refused" refused "must differ" helm template demo $CHART --set metrics.enabled=true,metrics.hostPorts.ndm=9501
   ok "a rendered install has every CRD once" renders_every_crd
-  ok "Helm itself applies no CRD of cStor 3" helm_installs_only storagepoolclaims volumebackuplocations volumebackups volumehistories volumerestores volumereverts volumeschedules
+  ok "Helm itself applies no CRD of cStor 3" helm_installs_only storagepoolclaims volumebackuplocations volumebackups volumebackupsources volumehistories volumerestores volumereverts volumeschedules volumestandbys
   ok "CRDs can be left out" omits "kind: CustomResourceDefinition" --set crds.render=false
   ok "rendered Jobs get new names with a new image" jobs_are_renamed_by --set image.tag=next
   ok "the default image has the version of the program" renders "image: ballast:$(scripts/version.sh)"

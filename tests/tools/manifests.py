@@ -18,7 +18,15 @@ SNAPSHOT_API = "snapshot.storage.k8s.io/v1"
 # Nor are these. monitoring.py and promtool check their contents.
 MONITORING_API = "monitoring.coreos.com/v1"
 # Namespaced kinds that users create in their own namespaces, so that only a ClusterRole reaches them all.
-IN_ANY_NAMESPACE = ("volumebackups", "volumehistories", "volumerestores", "volumereverts", "volumeschedules")
+IN_ANY_NAMESPACE = (
+    "volumebackups",
+    "volumebackupsources",
+    "volumehistories",
+    "volumerestores",
+    "volumereverts",
+    "volumeschedules",
+    "volumestandbys",
+)
 FAULTS = []
 
 

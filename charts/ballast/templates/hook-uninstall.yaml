@@ -47,7 +47,7 @@ rules:
     verbs: [list, delete]
   - apiGroups: [apps]
     resources: [deployments]
-    verbs: [list]
+    verbs: [list, delete]
   - apiGroups: [batch]
     resources: [jobs]
     verbs: [list, delete]

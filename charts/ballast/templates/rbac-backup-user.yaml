@@ -8,6 +8,6 @@ metadata:
     {{- include "ballast.labels" . | nindent 4 }}
 rules:
   - apiGroups: [openebs.io]
-    resources: [volumebackups, volumehistories, volumerestores, volumereverts, volumeschedules]
+    resources: [volumebackups, volumebackupsources, volumehistories, volumerestores, volumereverts, volumeschedules, volumestandbys]
     verbs: [get, list, watch, create, update, patch, delete]
 {{- end }}

@@ -113,6 +113,21 @@ rules:
   - apiGroups: [openebs.io]
     resources: [volumerestores, volumereverts, volumeschedules]
     verbs: [get, list, watch]
+  - apiGroups: [openebs.io]
+    resources: [volumebackupsources, volumestandbys]
+    verbs: [get, list, watch]
+  - apiGroups: [openebs.io]
+    resources: [volumebackupsources/status, volumestandbys/status]
+    verbs: [patch]
+  {{- if (include "ballast.csiValues" . | fromYaml).csi.enabled }}
+  # A PVC that names a VolumeBackupSource gets the volume of a restore. restrict-operator.yaml limits the patch.
+  - apiGroups: [openebs.io]
+    resources: [volumerestores]
+    verbs: [create, delete]
+  - apiGroups: [""]
+    resources: [persistentvolumes]
+    verbs: [patch]
+  {{- end }}
   # A finalizer holds a deleted revert until it is undone.
   - apiGroups: [openebs.io]
     resources: [volumereverts]

@@ -164,7 +164,7 @@ impl Repository {
     }
 
     /// Fails if the repository's key has been lost or replaced since it was opened.
-    pub(crate) async fn check_key(&self) -> Result<()> {
+    pub async fn check_key(&self) -> Result<()> {
         match self.store.get(layout::CONFIG, MAX_CONFIG).await? == self.config {
             true => Ok(()),
             false => Err(Error::corrupt(layout::CONFIG, "another process has replaced it; run the command again")),

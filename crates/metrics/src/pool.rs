@@ -208,7 +208,11 @@ fn group(samples: &mut Samples, pool: &str, leader: &ReplicaStatus) {
             verified.map(|last| last.finished_s),
         )
         .set("ballast_volume_differing_replicas", "Members whose maps differed then.", verified.map(differing))
-        .set("ballast_volume_snapshots", "Number of snapshots.", leader.snapshots.len())
+        .set(
+            "ballast_volume_snapshots",
+            "Number of snapshots.",
+            leader.snapshots.iter().filter(|snapshot| !ballast_api::standby::is_internal(&snapshot.name)).count(),
+        )
         .set("openebs_actual_used", "Data in the volume in GiB.", leader.mapped_bytes as f64 / GIB);
     for member in &leader.members {
         let (lag, rebuild) = (member.lag, member.snapshot);

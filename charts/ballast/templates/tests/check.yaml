@@ -30,10 +30,12 @@ rules:
       - cstorvolumepolicies.cstor.openebs.io
       - volumebackuplocations.openebs.io
       - volumebackups.openebs.io
+      - volumebackupsources.openebs.io
       - volumehistories.openebs.io
       - volumerestores.openebs.io
       - volumereverts.openebs.io
       - volumeschedules.openebs.io
+      - volumestandbys.openebs.io
     verbs: [get]
   - apiGroups: [openebs.io]
     resources: [storagepoolclaims, cstorpools]

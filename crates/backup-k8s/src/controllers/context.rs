@@ -1,5 +1,6 @@
 //! What the controllers share.
 
+use std::collections::BTreeMap;
 use std::fmt::Debug;
 use std::sync::Arc;
 
@@ -15,8 +16,10 @@ use serde_json::{Value, json};
 use tokio::sync::Notify;
 
 use super::error::Error;
+use super::lister::{self, JobLister, Listings};
 use super::standby_pools::{Rpc, StandbyPools};
 use crate::model::{Options, UNAVAILABLE, access};
+use crate::services::claim_url::ClaimUrl;
 use crate::services::{Bucket, Services};
 
 /// A namespaced kind.
@@ -56,6 +59,7 @@ pub(super) struct Context {
     pub(super) revert_start: tokio::sync::Mutex<()>,
     /// Wakes the sweeper early.
     pub(super) sweep: Notify,
+    pub(super) listings: Listings,
 }
 
 impl Context {
@@ -63,7 +67,17 @@ impl Context {
         let events = Reporter::new(client.clone(), "ballast-operator", &options.identity);
         let (admission, revert_start) = Default::default();
         let standby_pools = Arc::new(Rpc);
-        Self { client, options, services, standby_pools, events, admission, revert_start, sweep: Notify::new() }
+        Self {
+            client,
+            options,
+            services,
+            standby_pools,
+            events,
+            admission,
+            revert_start,
+            sweep: Notify::new(),
+            listings: Listings::new(lister::MAX_LOCATIONS),
+        }
     }
 
     /// A kind in Ballast's namespace.
@@ -129,11 +143,40 @@ impl Context {
     }
 
     pub(super) async fn bucket(&self, location: &VolumeBackupLocation) -> Result<Bucket, Error> {
-        let (name, namespace) = (&location.spec.secret_name, &self.options.namespace);
+        let spec = &location.spec;
+        let url = ClaimUrl::parse(&spec.url).map_err(|error| Error::Blocked(error.to_string()))?;
+        if url.is_none() && spec.role.is_none() && spec.secret_name.is_empty() {
+            return Err(Error::Blocked(String::from("an s3:// location needs spec.secretName or spec.role")));
+        }
+        let secret = self.secret(&spec.secret_name).await?;
+        let bucket = Bucket::new(spec.into(), secret);
+        let Some(url) = url else { return Ok(bucket) };
+        if spec.role.is_some() {
+            return Err(Error::Blocked(String::from("a pvc:// location cannot have spec.role")));
+        }
+        lister::mountable(self.own(), url.claim).await?;
+        let lister = JobLister {
+            client: self.client.clone(),
+            options: self.options.clone(),
+            location: location.clone(),
+            claim: url.claim.to_owned(),
+            identity: bucket.identity(),
+            cache: self.listings.get(location.uid()),
+            read_log: lister::read_log,
+        };
+        Ok(bucket.with_lister(Box::new(lister)))
+    }
+
+    /// The data of a location's Secret, which is optional.
+    async fn secret(&self, name: &str) -> Result<BTreeMap<String, Vec<u8>>, Error> {
+        if name.is_empty() {
+            return Ok(BTreeMap::new());
+        }
+        let namespace = &self.options.namespace;
         let secret = self.own::<Secret>().get_opt(name).await?;
         let secret =
             secret.ok_or_else(|| Error::Blocked(format!("Secret {name} does not exist in namespace {namespace}")))?;
         let data = secret.data.into_iter().flatten().map(|(key, value)| (key, value.0));
-        Ok(Bucket::new((&location.spec).into(), data.collect()))
+        Ok(data.collect())
     }
 }

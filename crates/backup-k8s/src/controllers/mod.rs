@@ -2,14 +2,18 @@
 //! the status before it takes the next.
 
 mod backup;
+mod binding;
 mod context;
 mod error;
 mod jobs;
+mod lister;
 mod location;
 mod pacer;
+mod populate;
 mod restore;
 mod revert;
 mod schedule;
+mod source;
 mod standby;
 mod standby_pools;
 mod sweep;
@@ -25,6 +29,7 @@ use std::time::Duration;
 
 use ballast_api::k8s::VolumeRevert;
 use ballast_api::k8s::backup::extended::{VolumeBackup, VolumeBackupLocation, VolumeRestore, VolumeSchedule};
+use ballast_api::k8s::backup_source::VolumeBackupSource;
 use ballast_api::k8s::standby::VolumeStandby;
 use ballast_kubeutil::{Priority, Workers};
 use futures_util::StreamExt as _;
@@ -83,6 +88,8 @@ fn run_with(context: Arc<Context>) -> BoxFuture<'static, ()> {
             control(schedules, schedule::reconcile, &context),
             control(locations, location::reconcile, &context),
             control_once_served::<VolumeStandby, _>(standby::reconcile, context.clone()),
+            control_once_served::<VolumeBackupSource, _>(source::reconcile, context.clone()),
+            control_once_served::<VolumeBackupSource, _>(populate::reconcile, context.clone()),
             Box::pin(sweep::run(context.clone())),
         ]);
         tokio::join!(reverts, others);

@@ -60,6 +60,10 @@ pub(crate) enum Action {
     },
     Purge,
     Verify,
+    /// Prints a location's contents, with at least the descriptions of the backups that have this prefix.
+    List {
+        prefix: Option<String>,
+    },
     Revert {
         volume: Replicas,
         base: SnapshotId,

@@ -44,6 +44,8 @@ pub(crate) enum Kind {
     List,
     Verify,
     Revert,
+    /// Never a Job; see [`super::worker`].
+    Worker,
 }
 
 impl Kind {
@@ -55,6 +57,7 @@ impl Kind {
             Action::List { .. } => Self::List,
             Action::Verify => Self::Verify,
             Action::Revert { .. } | Action::Undo { .. } => Self::Revert,
+            Action::Ship { .. } | Action::Follow { .. } | Action::Promote { .. } => Self::Worker,
         }
     }
 
@@ -66,6 +69,7 @@ impl Kind {
             Self::List => "list",
             Self::Verify => "verify",
             Self::Revert => "revert",
+            Self::Worker => "worker",
         }
     }
 

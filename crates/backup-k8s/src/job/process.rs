@@ -16,7 +16,7 @@ use ballast_input::text;
 use super::object::Kind;
 use super::revert::{self, Outcome, Source};
 use super::{Action, Order, PROGRESS, Report, Task, standby};
-use crate::services::Bucket;
+use crate::services::{Bucket, listing};
 
 /// How long one attempt waits for the end of an outage of the bucket.
 const RETRY_FOR: Duration = Duration::from_secs(600);
@@ -151,6 +151,10 @@ async fn work(order: Order, bucket: Option<&Bucket>, progress: OnProgress<'_>) -
             let (written_bytes, resumed_bytes) = (report.written_bytes, report.resumed_bytes);
             tracing::info!(name = order.name, written_bytes, resumed_bytes, "restore completed");
             Ok(Report::new(&report.damage, &report.damaged_ranges))
+        }
+        Action::List { prefix } => {
+            listing::print(&required(bucket)?.settings()?, prefix.as_deref()).await?;
+            Ok(Report::default())
         }
         Action::Verify => {
             let (settings, name) = stored(bucket, &order.name)?;

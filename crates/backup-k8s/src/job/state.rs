@@ -141,7 +141,7 @@ pub(crate) fn queued(kind: Kind, (namespace, volume): (&str, &str), jobs: &[Job]
         Kind::Backup => is(job, Kind::Verify) || is(job, Kind::Revert),
         Kind::Verify => is(job, Kind::Backup) || is(job, Kind::Revert),
         Kind::Revert => is(job, Kind::Backup) || is(job, Kind::Verify),
-        Kind::Restore | Kind::Purge | Kind::Worker => false,
+        Kind::List | Kind::Restore | Kind::Purge | Kind::Worker => false,
     };
     if let Some(job) = active().find(|job| has(job, VOLUME, volume) && is_own(job) && !can_share(job)) {
         return Some(format!("waiting for Job {} of the same volume", job.name_any()));
@@ -149,7 +149,7 @@ pub(crate) fn queued(kind: Kind, (namespace, volume): (&str, &str), jobs: &[Job]
 
     let shares_queue = |job: &Job| match kind {
         Kind::Backup | Kind::Purge => is(job, Kind::Backup) || is(job, Kind::Purge),
-        Kind::Restore | Kind::Verify | Kind::Revert | Kind::Worker => is(job, kind),
+        Kind::List | Kind::Restore | Kind::Verify | Kind::Revert | Kind::Worker => is(job, kind),
     };
     let is_running =
         |job: &Job| job.status.as_ref().and_then(|status| status.ready) > Some(0) || age(job) < START_GRACE;

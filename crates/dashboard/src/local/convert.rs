@@ -192,7 +192,8 @@ fn snapshots(volume: &VolumeReport, statuses: &BTreeMap<String, PoolStatus>) -> 
         size_bytes: Some(status.blocks.saturating_mul(BLOCK_SIZE as u64)),
         ..Snapshot::default()
     };
-    Some(replicas.max_by_key(|status| status.applied_index)?.snapshots.iter().rev().map(snapshot).collect())
+    let all = replicas.max_by_key(|status| status.applied_index)?.snapshots.iter().rev();
+    Some(all.filter(|status| !ballast_api::standby::is_internal(&status.name)).map(snapshot).collect())
 }
 
 #[cfg(test)]

@@ -30,3 +30,4 @@ mod shares;
 mod storage_network;
 mod support;
 mod witness;
+mod worker_certificates;

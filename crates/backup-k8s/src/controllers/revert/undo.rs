@@ -84,5 +84,7 @@ async fn is_base_newest(context: &Context, revert: &VolumeRevert, volume: &CStor
     let replicas = context.services.pool_status(&volumes::leader(context, volume).await?).await?.replicas;
     let leader = replicas.iter().find(|replica| replica.volume == id && replica.is_leader());
     let leader = leader.ok_or_else(|| Error::Waiting(String::from("the volume's leader has changed")))?;
-    Ok(leader.snapshots.last().is_some_and(|newest| newest.snapshot == base))
+    // A shipper that loses a snapshot starts a new journal.
+    let newest = leader.snapshots.iter().rfind(|held| !ballast_api::standby::is_internal(&held.name));
+    Ok(newest.is_some_and(|newest| newest.snapshot == base))
 }

@@ -6,7 +6,6 @@
 //! As in a restore, the volumes have no target while they are held. The data's state is in the volumes, and the
 //! status only shows it.
 
-mod binding;
 mod claims;
 mod drill;
 mod follow;
@@ -26,6 +25,7 @@ use kube::ResourceExt as _;
 
 use self::members::{Group, Promotion};
 use self::obstacle::{INVALID_TIME, Obstacle};
+use super::binding;
 use super::context::Context;
 use super::error::Error;
 use super::{LATER, Next, SOON, workers};

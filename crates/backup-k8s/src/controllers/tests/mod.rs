@@ -1,9 +1,12 @@
 //! The controllers in a simulated cluster.
 
+mod continuous;
 mod csi;
 mod groups;
+mod locations;
 mod revert;
 mod safety;
+mod sources;
 mod standby;
 mod world;
 

@@ -254,6 +254,7 @@ impl World {
             .list::<PersistentVolumeClaim>()
             .iter()
             .filter(|claim| json!(claim)["spec"]["volumeName"].is_null())
+            .filter(|claim| json!(claim)["spec"]["dataSourceRef"]["kind"] != "VolumeBackupSource")
             .for_each(|claim| self.provision(claim));
         if !self.data().jobs_hang {
             self.sim
@@ -347,6 +348,7 @@ impl World {
             }
             Work::Ship { .. } | Work::Follow { .. } | Work::Promote { .. } => panic!("a worker is not a Job"),
             Work::Purge => _ = data.bucket.remove(&task.name),
+            Work::List { .. } => {}
             Work::Verify => data.verified.push(task.name),
         }
         if !fails {

@@ -82,7 +82,8 @@ fn repository_options(args: &RepositoryArgs, location: &str) -> String {
         ("ca-file", absolute(&args.ca_file)),
         ("passphrase-file", absolute(&args.passphrase_file)),
     ];
-    Vec::from_iter(options.into_iter().filter_map(|(name, value)| Some(option(name, &value?)))).join(" ")
+    let options = options.into_iter().filter_map(|(name, value)| Some(option(name, &value?)));
+    Vec::from_iter(options.chain(args.cloud_role.then(|| String::from("--cloud-role")))).join(" ")
 }
 
 /// `PREFIX-20260301-140509`, with a number appended if that name is taken.

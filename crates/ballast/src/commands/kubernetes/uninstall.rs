@@ -5,7 +5,8 @@
 //! for pool members.
 //!
 //! The cleanup deletes the objects that the components created at run time and no longer maintain. It does nothing
-//! while volumes, pools or the operator exist. CRDs are kept, because deleting one deletes its objects.
+//! while the operator exists, and only stops backup workers while volumes or pools do.
+//! CRDs are kept, because deleting one deletes its objects.
 
 use std::fmt::{Debug, Write as _};
 use std::time::Duration;
@@ -30,6 +31,8 @@ use crate::output::progress;
 const NAMES_SHOWN: usize = 20;
 /// Selects the objects that the operator or the provisioner created.
 const MANAGED_BY_BALLAST: &str = "app.kubernetes.io/managed-by in (ballast-operator, ballast-provisioner)";
+/// Label of the Deployments of continuous backups and standbys.
+const WORKER: &str = "openebs.io/worker";
 /// Selects the operator's Deployment.
 const OPERATOR: &str = "app.kubernetes.io/part-of=ballast,app.kubernetes.io/component=operator";
 /// The name prefix of Ballast's own Leases.
@@ -232,6 +235,9 @@ async fn clean_with(client: &Client, namespace: &str) -> Result<(), UninstallErr
         progress(&format!("Deployment {} exists, so Ballast is still installed; nothing to do", operator.name_any()));
         return Ok(());
     }
+    // Also after a forced uninstall, because nothing else would stop them. A later operator creates them again.
+    let is_worker = |deployment: &Deployment| deployment.labels().contains_key(WORKER);
+    delete(&Api::<Deployment>::namespaced(client.clone(), namespace), MANAGED_BY_BALLAST, is_worker).await?;
     if !Blockers::find(client, namespace).await?.is_empty() {
         progress("volumes or pools exist; keeping their devices and settings for a later installation");
         return Ok(());

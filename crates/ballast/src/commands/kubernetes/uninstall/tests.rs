@@ -152,3 +152,19 @@ async fn the_check_waits_until_released_devices_are_wiped() {
     assert!(text.contains("sparse-1 on n1: not wiped: in use by p1") && text.contains("delete blockdevice"), "{text}");
     assert!(begun.elapsed() < WIPE_TIMEOUT + POLL * 2);
 }
+
+#[tokio::test]
+async fn a_forced_uninstall_stops_workers_and_leaves_targets() {
+    let lists = AtomicU32::new(0);
+    let (client, calls) = server(move |_, path| match plural(path) {
+        "cstorvolumes" => listed(&[volume("pvc-1")]),
+        // The first list looks for the operator.
+        "deployments" if lists.fetch_add(1, Ordering::Relaxed) > 0 => listed(&[
+            json!({"metadata": {"name": "pvc-1-target"}}),
+            json!({"metadata": {"name": "ship-1", "labels": {WORKER: "ship-1"}}}),
+        ]),
+        _ => None,
+    });
+    clean_with(&client, "openebs").await.unwrap();
+    assert_eq!(calls.of("DELETE").iter().map(|path| plural(path)).collect::<Vec<_>>(), ["ship-1"]);
+}

@@ -6,11 +6,11 @@ use kube::api::ListParams;
 use kube::{Api, ResourceExt as _};
 use serde_json::json;
 
-use crate::controllers::context::Context;
-use crate::controllers::error::Error;
-use crate::controllers::volumes::{self, Bound};
+use super::context::Context;
+use super::error::Error;
+use super::volumes::{self, Bound};
+use crate::model::claim::SELECTED_NODE;
 
-const SELECTED_NODE: &str = "volume.kubernetes.io/selected-node";
 const MAX_NODES: u32 = 100;
 
 /// Listing keeps a name from the bucket out of the request's path.
