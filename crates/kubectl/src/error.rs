@@ -67,6 +67,9 @@ pub enum Error {
     /// A PVC's history was not read, frozen, released, opened or searched.
     #[error("{0}")]
     History(String),
+    /// A kept volume was not bound again or purged.
+    #[error("{0}")]
+    Undelete(String),
     /// A namespace cannot be restored.
     #[error("{0}")]
     Restore(String),

@@ -43,6 +43,8 @@ pub mod text;
 #[cfg(feature = "kubernetes")]
 mod top;
 #[cfg(feature = "kubernetes")]
+mod undelete;
+#[cfg(feature = "kubernetes")]
 mod values;
 #[cfg(feature = "kubernetes")]
 mod version;
@@ -66,3 +68,5 @@ pub use revert::{Change, How};
 pub use session::Session;
 #[cfg(feature = "kubernetes")]
 pub use standby::Standby;
+#[cfg(feature = "kubernetes")]
+pub use undelete::Undelete;

@@ -84,15 +84,23 @@ fn question(path: &str, args: &ArgMatches) -> Option<String> {
 
 /// Fails if the user is asked and does not agree.
 pub(super) fn ask(path: &str, args: &ArgMatches) -> anyhow::Result<()> {
-    // A script that captures the output usually still inherits the terminal as its input.
-    let is_interactive = io::stdin().is_terminal() && io::stdout().is_terminal() && io::stderr().is_terminal();
-    if is_interactive && let Some(question) = question(path, args) {
-        write!(io::stderr(), "{question} [y/N] ")?;
-        let mut response = String::new();
-        io::stdin().read_line(&mut response)?;
-        ensure!(matches!(response.trim().to_lowercase().as_str(), "y" | "yes"), "not confirmed; nothing was changed");
+    if let Some(question) = question(path, args) {
+        ensure!(agrees(&question)?, "not confirmed; nothing was changed");
     }
     Ok(())
+}
+
+/// Asks on a terminal. Without one, the result is true.
+pub(crate) fn agrees(question: &str) -> io::Result<bool> {
+    // A script that captures the output usually still inherits the terminal as its input.
+    let is_interactive = io::stdin().is_terminal() && io::stdout().is_terminal() && io::stderr().is_terminal();
+    if !is_interactive {
+        return Ok(true);
+    }
+    write!(io::stderr(), "{question} [y/N] ")?;
+    let mut response = String::new();
+    io::stdin().read_line(&mut response)?;
+    Ok(matches!(response.trim().to_lowercase().as_str(), "y" | "yes"))
 }
 
 #[cfg(all(test, feature = "kubernetes"))]

@@ -38,6 +38,8 @@ pub(crate) enum KubectlCommand {
     RestoreNamespace(ballast_kubectl::RestoreNamespace),
     /// List, test, rewind and promote standbys
     Standby(ballast_kubectl::Standby),
+    /// Bring back a deleted PVC whose class has keepDeleted, or list the kept volumes
+    Undelete(ballast_kubectl::Undelete),
     /// Serve a read-only web dashboard for the cluster
     Dashboard(ListenArg),
 }

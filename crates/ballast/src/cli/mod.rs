@@ -5,7 +5,7 @@ pub(crate) mod backup;
 pub(crate) mod backup_job;
 mod common;
 pub(crate) mod completions;
-mod confirm;
+pub(crate) mod confirm;
 pub(crate) mod dashboard;
 #[cfg(feature = "kubernetes")]
 pub(crate) mod export;

@@ -51,6 +51,11 @@ pub(super) struct Runner<'a> {
 
 /// Refuses a repository that the pods could not use.
 pub(super) fn check_repository(settings: &Settings) -> Result<(), Error> {
+    if settings.role.is_some() {
+        let problem = "pods cannot use this machine's cloud role; omit --cloud-role, and set AWS_ACCESS_KEY_ID and \
+                       AWS_SECRET_ACCESS_KEY";
+        return Err(Error::Export(problem.to_owned()));
+    }
     match settings.location.is_directory() {
         true => {
             Err(Error::Export(String::from("pods cannot reach a directory of this machine; use s3://BUCKET/PREFIX")))

@@ -10,4 +10,5 @@ mod namespaces;
 mod nodes;
 mod revert;
 mod standby;
+mod undelete;
 mod views;

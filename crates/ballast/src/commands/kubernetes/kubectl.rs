@@ -37,6 +37,7 @@ async fn execute(args: KubectlArgs) -> anyhow::Result<()> {
             let agrees = |question: &str| confirm::agrees(question).unwrap_or(false);
             show(standby.run(&args.options, &progress, &agrees).await?, "").map(drop)
         }
+        KubectlCommand::Undelete(undelete) => show(undelete.run(&args.options).await?, "").map(drop),
         KubectlCommand::Dashboard(address) => {
             serve(&Session::connect(&args.options).await?, Dashboard::bind(address.listen)?).await
         }
