@@ -81,8 +81,7 @@ claims=$(describe_claims)
 
 check "the namespace is deleted" kubectl delete namespace "$NS" --timeout=150s
 restore=(restore-namespace --location disk --timeout 180s)
-# The listing of a PVC may be a minute old.
-eventually 100 "a dry run names both claims" says success 'orders.*stock' "${restore[@]}" "$NS" --dry-run
+check "a dry run names both claims" says success 'orders.*stock' "${restore[@]}" "$NS" --dry-run
 check "it has not created the namespace" namespace_is_gone "$NS"
 check "a namespace without backups fails" says failure 'no backup' "${restore[@]}" default
 check "the namespace is restored" kubectl_ballast "${restore[@]}" "$NS"

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use ballast_api::k8s::backup::extended::VolumeBackupLocation;
 use ballast_kubeutil::Reporter;
+use jiff::Timestamp;
 use k8s_openapi::NamespaceResourceScope;
 use k8s_openapi::api::core::v1::Secret;
 use kube::api::{Patch, PatchParams};
@@ -13,7 +14,7 @@ use kube::{Api, Client, Resource, ResourceExt as _};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
-use tokio::sync::Notify;
+use tokio::sync::{Notify, Semaphore};
 
 use super::error::Error;
 use super::lister::{self, JobLister, Listings};
@@ -21,6 +22,9 @@ use super::standby_pools::{Rpc, StandbyPools};
 use crate::model::{Options, UNAVAILABLE, access};
 use crate::services::claim_url::ClaimUrl;
 use crate::services::{Bucket, Services};
+
+/// How many objects of one kind are reconciled concurrently.
+pub(super) const AT_A_TIME: usize = 8;
 
 /// A namespaced kind.
 pub(super) trait Object:
@@ -60,6 +64,8 @@ pub(super) struct Context {
     /// Wakes the sweeper early.
     pub(super) sweep: Notify,
     pub(super) listings: Listings,
+    /// Held while a new standby searches a location, so that a dead one leaves room for promotions.
+    pub(super) standby_searches: Semaphore,
 }
 
 impl Context {
@@ -77,6 +83,7 @@ impl Context {
             revert_start,
             sweep: Notify::new(),
             listings: Listings::new(lister::MAX_LOCATIONS),
+            standby_searches: Semaphore::new(AT_A_TIME / 2),
         }
     }
 
@@ -143,6 +150,15 @@ impl Context {
     }
 
     pub(super) async fn bucket(&self, location: &VolumeBackupLocation) -> Result<Bucket, Error> {
+        self.bucket_since(location, Timestamp::MIN).await
+    }
+
+    /// Its catalogs have every backup that was complete at `since`, which is the creation time of an object.
+    pub(super) async fn bucket_since(
+        &self,
+        location: &VolumeBackupLocation,
+        since: Timestamp,
+    ) -> Result<Bucket, Error> {
         let spec = &location.spec;
         let url = ClaimUrl::parse(&spec.url).map_err(|error| Error::Blocked(error.to_string()))?;
         if url.is_none() && spec.role.is_none() && spec.secret_name.is_empty() {
@@ -161,6 +177,7 @@ impl Context {
             location: location.clone(),
             claim: url.claim.to_owned(),
             identity: bucket.identity(),
+            since,
             cache: self.listings.get(location.uid()),
             read_log: lister::read_log,
         };

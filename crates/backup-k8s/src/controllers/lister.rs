@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use ballast_api::k8s::backup::extended::VolumeBackupLocation;
 use futures_util::future::BoxFuture;
+use jiff::Timestamp;
 use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 use kube::api::{DeleteParams, ListParams, LogParams, PostParams};
@@ -51,13 +52,16 @@ struct Latest {
     listing: Arc<Listing>,
     started: Instant,
     collected: Instant,
+    /// By the API server's clock, in whole seconds.
+    job_created: Timestamp,
 }
 
 impl Cache {
-    fn lookup(&self, query: Query<'_>, asked: Instant) -> Option<Arc<Listing>> {
-        let Latest { listing, started, collected } = self.latest.as_ref()?;
+    fn lookup(&self, query: Query<'_>, asked: Instant, since: Timestamp) -> Option<Arc<Listing>> {
+        let Latest { listing, started, collected, job_created } = self.latest.as_ref()?;
         let is_usable = match query {
             Query::Names => collected.elapsed() < MAX_AGE,
+            Query::Prefix(_) if *job_created <= since && *started < asked => false,
             Query::Prefix(prefix) => collected.elapsed() < MAX_SEARCH_AGE && listing.covers(prefix),
             Query::Backup(name) if !listing.covers(name.as_str()) => false,
             Query::Backup(name) => match listing.backups.get(name) {
@@ -76,6 +80,8 @@ pub(super) struct JobLister {
     pub(super) location: VolumeBackupLocation,
     pub(super) claim: String,
     pub(super) identity: Identity,
+    /// A search sees every backup that was complete at this time of the API server.
+    pub(super) since: Timestamp,
     pub(super) cache: Arc<Mutex<Cache>>,
     /// [`read_log`], except in tests: the simulated API server has no logs.
     pub(super) read_log: fn(Api<Pod>, Pod) -> Log,
@@ -125,7 +131,7 @@ impl JobLister {
         if cache.version != version {
             *cache = Cache { version, ..Cache::default() };
         }
-        if let Some(listing) = cache.lookup(query, asked) {
+        if let Some(listing) = cache.lookup(query, asked, self.since) {
             return Ok(Some(listing));
         }
         if cache.failure.as_ref().is_none_or(|(_, time)| time.elapsed() >= RETRY_AFTER) {
@@ -134,7 +140,7 @@ impl JobLister {
         // A location that is known to fail delays no caller.
         match &cache.failure {
             Some((reason, _)) => Err(Error::Blocked(reason.clone())),
-            None => Ok(cache.lookup(query, asked)),
+            None => Ok(cache.lookup(query, asked, self.since)),
         }
     }
 
@@ -164,8 +170,12 @@ impl JobLister {
             };
             cache.running = None;
             cache.failure = result.as_ref().err().map(|reason| (reason.clone(), Instant::now()));
-            cache.latest =
-                result.ok().map(|listing| Latest { listing: Arc::new(listing), started, collected: Instant::now() });
+            cache.latest = result.ok().map(|listing| Latest {
+                listing: Arc::new(listing),
+                started,
+                collected: Instant::now(),
+                job_created: created(&job),
+            });
         }
         self.jobs().delete(&name, &DeleteParams::background()).await?;
         Ok(())

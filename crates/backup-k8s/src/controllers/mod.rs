@@ -40,7 +40,7 @@ use kube::runtime::reflector::ObjectRef;
 use kube::runtime::watcher;
 use kube::{Api, Client, ResourceExt as _};
 
-use self::context::{Context, Object};
+use self::context::{AT_A_TIME, Context, Object};
 use self::error::Error;
 use self::pacer::Pacer;
 use crate::model::Options;
@@ -49,7 +49,6 @@ use crate::services::Services;
 /// When to reconcile an object again; `None` waits for a change.
 type Next = Option<Duration>;
 
-const AT_A_TIME: usize = 8;
 /// After an API error.
 const RETRY: Duration = Duration::from_secs(3);
 /// While a Job runs or a volume is being created.

@@ -14,6 +14,7 @@ use ballast_api::k8s::backup::RESTORING;
 use ballast_api::k8s::backup::extended::VolumeRestore;
 use ballast_api::k8s::backup_source::VolumeBackupSource;
 use ballast_api::k8s::{CStorVolume, labels};
+use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use k8s_openapi::api::storage::v1::StorageClass;
 use kube::api::{DeleteParams, ListParams, Patch, PatchParams, PostParams};
@@ -27,7 +28,7 @@ use super::{LATER, Next, SOON, source};
 use crate::model::claim::{SELECTED_NODE, Stored, waits_for_consumer};
 use crate::model::latest::{self, Choices};
 use crate::model::populate::{self, POPULATES, Refusal};
-use crate::model::{COMPLETED, FAILED, names};
+use crate::model::{COMPLETED, FAILED, created, names};
 
 const PAGE: u32 = 100;
 /// Added to the interval for each further page, which bounds the load that a large namespace causes.
@@ -42,6 +43,8 @@ impl From<Refusal> for Error {
 /// What a pass reads at most once, so that the members of a group get the same instant.
 #[derive(Default)]
 struct Pass {
+    /// When the last of the source and its PVCs was created. An older listing could make a PVC start empty.
+    since: Timestamp,
     classes: Vec<StorageClass>,
     choices: Option<Result<Choices, Error>>,
 }
@@ -49,37 +52,40 @@ struct Pass {
 pub(super) async fn reconcile(source: Arc<VolumeBackupSource>, context: Arc<Context>) -> Result<Next, Error> {
     let restores = context.beside::<VolumeRestore>(&*source).list(&ListParams::default().labels(POPULATES)).await?;
     let restores: HashMap<_, _> = restores.into_iter().map(|restore| (restore.name_any(), restore)).collect();
-    let mut pass = Pass::default();
     let mut params = ListParams::default().limit(PAGE);
     let (mut interval, mut extra) = (LATER, Duration::ZERO);
+    let mut claims = Vec::new();
     loop {
-        let page = context.beside::<PersistentVolumeClaim>(&*source).list(&params).await?;
-        for claim in &page.items {
-            if !populate::names_source(claim, &source) || claim.metadata.deletion_timestamp.is_some() {
-                continue;
-            }
-            let restore = restores.get(&names::temporary(&claim.uid().unwrap_or_default()));
-            let result = match (restore, bound_to(claim)) {
-                (None, Some(_)) => continue,
-                (None, None) => begin(&context, &source, claim, &mut pass).await,
-                (Some(restore), None) => advance(&context, claim, restore).await,
-                (Some(restore), Some(_)) => finish(&context, claim, restore).await,
-            };
-            match result {
-                Ok(()) => interval = SOON,
-                Err(Error::Waiting(reason)) => context.events.normal(claim, "Populating", &reason).await,
-                Err(error @ Error::Api(_)) => {
-                    tracing::warn!(claim = claim.name_any(), %error, "cannot populate a PVC; will retry");
-                }
-                Err(error) => context.events.warning(claim, "PopulateBlocked", &error.to_string()).await,
-            }
-        }
+        let mut page = context.beside::<PersistentVolumeClaim>(&*source).list(&params).await?;
+        page.items
+            .retain(|claim| populate::names_source(claim, &source) && claim.metadata.deletion_timestamp.is_none());
+        claims.append(&mut page.items);
         params.continue_token = page.metadata.continue_.filter(|token| !token.is_empty());
         if params.continue_token.is_none() {
-            return Ok(Some(interval + extra));
+            break;
         }
         extra += PAGE_DELAY;
     }
+    let since = claims.iter().map(created).fold(created(&*source), Timestamp::max);
+    let mut pass = Pass { since, ..Pass::default() };
+    for claim in &claims {
+        let restore = restores.get(&names::temporary(&claim.uid().unwrap_or_default()));
+        let result = match (restore, bound_to(claim)) {
+            (None, Some(_)) => continue,
+            (None, None) => begin(&context, &source, claim, &mut pass).await,
+            (Some(restore), None) => advance(&context, claim, restore).await,
+            (Some(restore), Some(_)) => finish(&context, claim, restore).await,
+        };
+        match result {
+            Ok(()) => interval = SOON,
+            Err(Error::Waiting(reason)) => context.events.normal(claim, "Populating", &reason).await,
+            Err(error @ Error::Api(_)) => {
+                tracing::warn!(claim = claim.name_any(), %error, "cannot populate a PVC; will retry");
+            }
+            Err(error) => context.events.warning(claim, "PopulateBlocked", &error.to_string()).await,
+        }
+    }
+    Ok(Some(interval + extra))
 }
 
 fn bound_to(claim: &PersistentVolumeClaim) -> Option<&str> {
@@ -104,7 +110,7 @@ async fn begin(
         return Err(Error::Waiting(String::from("waiting for a pod that uses this PVC")));
     }
     if pass.choices.is_none() {
-        pass.choices = Some(source::read(context, source).await);
+        pass.choices = Some(source::read(context, source, pass.since).await);
     }
     let source_name = source.name_any();
     // A store's errors contain request ids, so quoting them would create an event on every pass.

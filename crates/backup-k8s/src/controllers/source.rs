@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use ballast_api::k8s::backup::extended::VolumeBackupLocation;
 use ballast_api::k8s::backup_source::{LatestBackup, VolumeBackupSource, VolumeBackupSourceStatus};
+use jiff::Timestamp;
 use kube::ResourceExt as _;
 
 use super::Next;
@@ -12,7 +13,7 @@ use super::context::Context;
 use super::error::Error;
 use crate::model::claim::key;
 use crate::model::latest::{self, Choices, Latest, Problem};
-use crate::model::{UNAVAILABLE, access, names};
+use crate::model::{UNAVAILABLE, access, created, names};
 
 const AVAILABLE: &str = "Available";
 const INTERVAL: Duration = Duration::from_secs(180);
@@ -24,7 +25,7 @@ pub(super) async fn reconcile(watched: Arc<VolumeBackupSource>, context: Arc<Con
     let Some(mut source) = context.fresh(&*watched).await? else { return Ok(None) };
     let mut status = VolumeBackupSourceStatus::default();
     status.observed_generation = source.metadata.generation.unwrap_or_default();
-    let delay = match read(&context, &source).await {
+    let delay = match read(&context, &source, created(&source)).await {
         Ok(choices) => {
             AVAILABLE.clone_into(&mut status.phase);
             status.claims = choices.into_iter().map(|(name, choice)| entry(name, choice)).collect();
@@ -41,10 +42,10 @@ pub(super) async fn reconcile(watched: Arc<VolumeBackupSource>, context: Arc<Con
     Ok(Some(delay))
 }
 
-/// Reads the repository, which must exist.
-pub(super) async fn read(context: &Context, source: &VolumeBackupSource) -> Result<Choices, Error> {
+/// Reads the repository, which must exist, as it was at `since` or later.
+pub(super) async fn read(context: &Context, source: &VolumeBackupSource, since: Timestamp) -> Result<Choices, Error> {
     let namespace = source.spec.source_namespace.clone().or_else(|| source.namespace()).unwrap_or_default();
-    let bucket = context.bucket(&permitted_location(context, source, &namespace).await?).await?;
+    let bucket = context.bucket_since(&permitted_location(context, source, &namespace).await?, since).await?;
     let catalog = context.services.catalog(&bucket, &names::namespace_prefix(&namespace)).await?;
     let choices = latest::choose(&namespace, &catalog, catalog.damaged());
     if choices.len() > MAX_CLAIMS {

@@ -9,7 +9,7 @@ use kube::ResourceExt as _;
 use super::obstacle::Obstacle;
 use crate::controllers::context::Context;
 use crate::controllers::error::Error;
-use crate::model::{self, access};
+use crate::model::{self, access, created, names};
 
 pub(super) fn origin(standby: &VolumeStandby, claim: &StandbyClaim) -> Origin {
     let namespace = claim.source_namespace.clone().or_else(|| standby.namespace()).unwrap_or_default();
@@ -39,15 +39,39 @@ pub(super) async fn latest(
     standby: &VolumeStandby,
 ) -> Result<(VolumeBackupLocation, Vec<BackupInfo>), Obstacle> {
     let location = location(context, standby).await?;
-    let bucket = context.bucket(&location).await?;
+    let bucket = context.bucket_since(&location, created(standby)).await?;
+    let Ok(_search) = context.standby_searches.try_acquire() else {
+        return Err(Error::Waiting(String::from("waiting for other standbys to find their backups")).into());
+    };
     let origins: Vec<Origin> = standby.spec.claims.iter().map(|claim| origin(standby, claim)).collect();
     let mut backups: Vec<BackupInfo> = Vec::new();
     for origin in &origins {
         let catalog = context.services.catalog(&bucket, &origin.prefix).await;
         let catalog = catalog.map_err(|error| Obstacle::caused(Cause::RepositoryUnavailable, error.into()))?;
+        check_damage(origin, &catalog)?;
         backups.extend(catalog.backups().cloned());
     }
     let catalog: Catalog = backups.into_iter().collect();
     let latest = catalog.latest(&origins).map_err(|error| Problem::from(&error))?;
     Ok((location, latest.into_iter().cloned().collect()))
+}
+
+/// A standby keeps its source volume for good, and a newer backup that cannot be read may be of another volume.
+fn check_damage(origin: &Origin, catalog: &Catalog) -> Result<(), Obstacle> {
+    let newest = catalog.latest(std::slice::from_ref(origin)).ok().and_then(|mut set| set.pop());
+    if origin.volume_id.is_some() && newest.is_some() {
+        return Ok(());
+    }
+    let time = newest.and_then(|backup| names::time(backup.name.as_str()));
+    let is_newer = |name: &str| {
+        // The prefix of PVC `a` also matches the backups of `a.b`.
+        let prefix = names::owner(name).zip(names::claim(name)).map(|(owner, claim)| names::prefix(owner, claim));
+        prefix.as_ref() == Some(&origin.prefix) && names::time(name) >= time
+    };
+    let Some(name) = catalog.damaged().iter().rfind(|name| is_newer(name.as_str())) else { return Ok(()) };
+    let advice = newest.map(|backup| {
+        format!("; to follow the readable backups, create the standby with sourceVolume {}", backup.snapshot.volume_id)
+    });
+    let message = format!("the manifest of backup {name} is damaged{}", advice.unwrap_or_default());
+    Err(Obstacle::caused(Cause::Damaged, Error::Blocked(message)))
 }

@@ -4,14 +4,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ballast_api::k8s::backup::extended::VolumeBackupLocation;
+use jiff::Timestamp;
 use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 use kube::{Api, ResourceExt as _};
 use serde_json::{Value, from_value, json};
+use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep};
 
 use super::world::{OWN, SHOP, World};
-use crate::controllers::lister::{JobLister, Log};
+use crate::controllers::lister::{Cache, JobLister, Log};
 use crate::job::Action;
 use crate::job::object::NewJob;
 use crate::model::Options;
@@ -30,6 +32,10 @@ fn annotated_log(_: Api<Pod>, pod: Pod) -> Log {
 
 /// A location as a new operator sees it.
 fn open(world: &World, location: &VolumeBackupLocation) -> Bucket {
+    open_since(world, location, Arc::default(), Timestamp::MIN)
+}
+
+fn open_since(world: &World, location: &VolumeBackupLocation, cache: Arc<Mutex<Cache>>, since: Timestamp) -> Bucket {
     world.data().jobs_hang = true;
     let bucket = Bucket::new((&location.spec).into(), Default::default());
     let lister = JobLister {
@@ -38,7 +44,8 @@ fn open(world: &World, location: &VolumeBackupLocation) -> Bucket {
         location: location.clone(),
         claim: String::from("nfs"),
         identity: bucket.identity(),
-        cache: Arc::default(),
+        since,
+        cache,
         read_log: annotated_log,
     };
     bucket.with_lister(Box::new(lister))
@@ -80,6 +87,20 @@ async fn a_listing_is_cached_but_only_a_new_one_shows_that_a_backup_is_absent() 
     assert!(world.sim.list::<Job>().is_empty());
     let (absent, ()) = tokio::join!(Network.describe(&bucket, "other"), finish_job(&world, &[NAME]));
     assert!(matches!(absent, Err(CallError::Permanent(_))), "{absent:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_search_uses_no_listing_from_before_its_object() {
+    let (world, _tasks) = World::start();
+    let (location, cache) = (add_location(&world, "nfs", "pvc://nfs"), Arc::<Mutex<Cache>>::default());
+    let bucket = open_since(&world, &location, cache.clone(), Timestamp::MIN);
+    tokio::join!(Network.list(&bucket), finish_job(&world, &[])).0.unwrap();
+    let bucket = open_since(&world, &location, cache, world.sim.now());
+    sleep(Duration::from_secs(2)).await;
+    let (catalog, ()) = tokio::join!(Network.catalog(&bucket, "k8s.shop."), finish_job(&world, &[NAME]));
+    assert_eq!(catalog.unwrap().backups().count(), 1);
+    // A retry needs no further Job, so even a slow one is of use.
+    assert_eq!(Network.catalog(&bucket, "k8s.shop.").await.unwrap().backups().count(), 1);
 }
 
 #[tokio::test(start_paused = true)]

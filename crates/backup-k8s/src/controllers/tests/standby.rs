@@ -266,3 +266,28 @@ async fn a_drill_holds_its_snapshot_until_it_completes_times_out_or_is_overridde
     }
     reach(&world, "Promoted").await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_source_volume_is_not_chosen_while_a_newer_manifest_is_damaged() {
+    let (world, _tasks) = World::start();
+    world.data().unreadable = vec!["k8s.shop.data.19700102-000000.0"];
+    request(&world, NAME, SHOP, &["data"]);
+    world.until("it is refused", || says(&status_of(&world), "is damaged")).await;
+    assert!(pvc(&world, "data").is_none());
+    world.data().unreadable = vec!["k8s.shop.data.19690101-000000.0", "k8s.shop.data.other.19700102-000000.0"];
+    world.until("the follower runs", || follows(&world, None)).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn new_standbys_on_a_dead_bucket_do_not_delay_a_promotion() {
+    let (world, _tasks) = World::start();
+    follow(&world, &["data"]).await;
+    world.data().catalog_hangs = true;
+    for index in 0..10 {
+        request(&world, &format!("new-{index}"), SHOP, &["log"]);
+    }
+    sleep(Duration::from_secs(2)).await;
+    edit(&world, |spec| spec.promote = true);
+    sleep(MINUTE / 4).await;
+    assert_eq!(status_of(&world)["phase"], "Promoted");
+}

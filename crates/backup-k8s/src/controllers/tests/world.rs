@@ -41,6 +41,9 @@ pub(super) struct Data {
     /// The volume and the time of each backup that a Job has stored.
     pub(super) taken: HashMap<String, (VolumeId, u64)>,
     pub(super) catalog_reads: usize,
+    pub(super) catalog_hangs: bool,
+    /// Backups with a damaged manifest.
+    pub(super) unreadable: Vec<&'static str>,
     pub(super) standby: super::standby::Pools,
     /// The backup that each volume was filled from.
     pub(super) restored: HashMap<VolumeId, String>,
@@ -138,6 +141,10 @@ impl Services for World {
 
     async fn catalog(&self, _: &Bucket, prefix: &str) -> Result<Catalog, CallError> {
         self.data().catalog_reads += 1;
+        let hangs = self.data().catalog_hangs;
+        if hangs {
+            std::future::pending::<()>().await;
+        }
         let data = self.data();
         let info = |(name, stored): (&String, &Stored)| {
             let (volume, taken_ms) = data.taken.get(name).copied().unwrap_or((VolumeId::from_bytes([9; 16]), 0));
@@ -160,7 +167,8 @@ impl Services for World {
                 uploaded_bytes: stored.uploaded,
             }
         };
-        Ok(data.bucket.iter().filter(|(name, _)| name.starts_with(prefix)).map(info).collect())
+        let catalog: Catalog = data.bucket.iter().filter(|(name, _)| name.starts_with(prefix)).map(info).collect();
+        Ok(catalog.with_damaged(data.unreadable.iter().map(|name| name.parse().unwrap()).collect()))
     }
 
     async fn describe(&self, _: &Bucket, name: &str) -> Result<Stored, CallError> {
