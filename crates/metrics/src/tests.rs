@@ -208,6 +208,18 @@ fn volume_series_follow_a_volume_that_is_bound_to_another_pvc() {
     }
 }
 
+#[test]
+fn a_standby_does_not_count_as_a_restore() {
+    for (labels, expected) in [(json!({}), 1.0), (json!({"openebs.io/standby": "db"}), 0.0)] {
+        let metadata = json!({"name": "v", "labels": labels, "annotations": {"openebs.io/restoring": "uid"}});
+        let volumes = objects([json!({"metadata": metadata, "spec": {"capacity": "1Gi", "replicationFactor": 3}})]);
+        let text = render(move |samples| {
+            storage::volumes(samples, &summarize(&volumes), &summarize(&[]), &Claims::default());
+        });
+        assert_eq!(value(&text, "ballast_volume_restoring", &[]), Some(expected));
+    }
+}
+
 fn causes_text() -> String {
     let status = json!({"conditions": [
         {"type": "Ready", "status": "True", "reason": "Healthy"},

@@ -5,18 +5,23 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use ballast_api::k8s::backup::RESTORING;
 use ballast_api::k8s::config::{Config, KEEP_DELETED};
+use ballast_api::k8s::history::TEMPORARY_CLONE;
 use ballast_api::k8s::records::Record;
 use ballast_api::k8s::standby::{DRILL, STANDBY};
 use ballast_api::k8s::undelete::Kept;
 use ballast_api::k8s::{CStorVolume, labels};
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
+use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use kube::api::{ListParams, ObjectMeta};
 use kube::{Api, ResourceExt as _};
 use serde::{Deserialize, Serialize};
 use tonic::Status;
 
+use super::capacity::size_for;
 use super::cluster::{Cluster, api_error, get};
+use super::records::bytes;
 use crate::identity::DRIVER;
+use crate::proto::CapacityRange;
 
 /// Keeps the records well below Kubernetes' 256 KiB limit for annotations.
 const MAX_LABELS: usize = 64;
@@ -28,6 +33,9 @@ const STALE: [&str; 2] = ["pv.kubernetes.io/bound-by-controller", "kubectl.kuber
 struct ClaimLabels {
     claim: String,
     labels: BTreeMap<String, String>,
+    /// The size that it requests, which the volume's is rounded up from.
+    request: Option<Quantity>,
+    is_temporary: bool,
 }
 
 impl Record for ClaimLabels {
@@ -50,8 +58,28 @@ fn will_be_kept(volume: &CStorVolume) -> bool {
 pub(super) fn note_labels(volume: &mut CStorVolume, claim: &PersistentVolumeClaim) {
     if will_be_kept(volume) {
         let own = claim.labels().clone().into_iter().filter(|(key, _)| ![STANDBY, DRILL].contains(&key.as_str()));
-        ClaimLabels { claim: claim.name_any(), labels: own.take(MAX_LABELS).collect() }.write(volume);
+        let request = claim.spec.as_ref().and_then(|spec| spec.resources.as_ref()?.requests.as_ref()?.get("storage"));
+        let noted = ClaimLabels {
+            claim: claim.name_any(),
+            labels: own.take(MAX_LABELS).collect(),
+            request: request.cloned(),
+            is_temporary: is_temporary(claim),
+        };
+        noted.write(volume);
     }
+}
+
+/// Whether a drill or a search has created the clone. One that a user has requested has no owner.
+fn is_temporary(claim: &PersistentVolumeClaim) -> bool {
+    let has = |label: &str| claim.labels().contains_key(label);
+    has(DRILL) || (has(TEMPORARY_CLONE) && !claim.owner_references().is_empty())
+}
+
+/// False if the volume was expanded after the request was recorded.
+fn is_current(request: &Quantity, persistent: &PersistentVolume) -> bool {
+    let capacity = persistent.spec.as_ref().and_then(|spec| spec.capacity.as_ref()?.get("storage"));
+    let range = CapacityRange { required_bytes: bytes(&request.0), limit_bytes: 0 };
+    capacity.is_some_and(|capacity| size_for(range, 0).is_ok_and(|size| size == bytes(&capacity.0)))
 }
 
 /// Records the labels that the volume's PVC has now.
@@ -78,16 +106,22 @@ pub(super) async fn record(cluster: &Cluster, volume: &CStorVolume) -> Result<Op
         return Ok(None);
     }
     let Some(mut old) = persistent_volume(cluster, &name).await? else { return Ok(None) };
-    // A delayed repeat of the call that an undelete has undone.
-    if old.status.as_ref().is_some_and(|status| status.phase.as_deref() == Some("Bound")) {
-        return Err(Status::failed_precondition(format!("volume {name} is bound to a PVC")));
-    }
-    let Some(bound) = old.spec.as_mut().and_then(|spec| spec.claim_ref.take()) else { return Ok(None) };
+    // A delayed repeat of the call that an undelete has undone. The new PersistentVolume may not be bound yet.
+    let is_released = old.status.as_ref().is_some_and(|status| status.phase.as_deref() == Some("Released"));
+    let Some(bound) = old.spec.as_mut().and_then(|spec| spec.claim_ref.take()).filter(|_| is_released) else {
+        return Err(Status::failed_precondition(format!("the PersistentVolume of volume {name} is not released")));
+    };
     old.annotations_mut().retain(|key, _| !STALE.contains(&key.as_str()));
     // An import fills the volume under a temporary PVC, whose labels must not return.
     let noted = ClaimLabels::read(volume).ok().flatten().filter(|noted| Some(&noted.claim) == bound.name.as_ref());
+    if noted.as_ref().is_some_and(|noted| noted.is_temporary) {
+        return Ok(None);
+    }
+    let request = noted.as_ref().and_then(|noted| noted.request.clone()).filter(|request| is_current(request, &old));
 
     let mut kept = Kept::default();
+    kept.claim.spec.get_or_insert_default().resources.get_or_insert_default().requests =
+        request.map(|request| BTreeMap::from([(String::from("storage"), request)]));
     kept.deleted_s = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
     kept.keep_s = keep_s;
     kept.claim.metadata.name = bound.name;

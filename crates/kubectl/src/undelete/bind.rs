@@ -63,6 +63,7 @@ fn is_for(persistent: &PersistentVolume, claim: &PersistentVolumeClaim) -> bool 
 
 fn new_claim(volume: &KeptVolume, name: &str) -> serde_json::Result<PersistentVolumeClaim> {
     let spec = volume.kept.persistent_volume.spec.clone().unwrap_or_default();
+    let requests = volume.kept.claim.spec.clone().and_then(|claim| claim.resources?.requests);
     serde_json::from_value(json!({
         "metadata": {
             "name": name,
@@ -72,7 +73,7 @@ fn new_claim(volume: &KeptVolume, name: &str) -> serde_json::Result<PersistentVo
         },
         "spec": {
             "accessModes": spec.access_modes,
-            "resources": {"requests": spec.capacity},
+            "resources": {"requests": requests.as_ref().or(spec.capacity.as_ref())},
             // Without the field, Kubernetes would fill in the default class.
             "storageClassName": spec.storage_class_name.unwrap_or_default(),
             "volumeAttributesClassName": spec.volume_attributes_class_name,

@@ -32,7 +32,10 @@ fn keeping(volumes: &[&str]) -> ApiSim {
     sim.namespace("openebs").unwrap();
     for name in volumes {
         let kept = json!({
-            "claim": {"metadata": {"name": "db", "namespace": "shop", "labels": {"app": "db"}}},
+            "claim": {
+                "metadata": {"name": "db", "namespace": "shop", "labels": {"app": "db"}},
+                "spec": {"resources": {"requests": {"storage": "64Mi"}}},
+            },
             "persistentVolume": {
                 "metadata": {"name": name, "annotations": {PROVISIONED_BY: "driver"}},
                 "spec": {"capacity": {"storage": "1Gi"}, "storageClassName": "fast"},
@@ -72,6 +75,7 @@ async fn an_undelete_continues_after_a_kill_at_each_write() {
         let claim: PersistentVolumeClaim = sim.get("shop", "db").unwrap();
         let persistent = sim.list::<PersistentVolume>().remove(0);
         assert_eq!(claim.labels()["app"], "db");
+        assert_eq!(json!(claim)["spec"]["resources"]["requests"]["storage"], "64Mi");
         assert_eq!(persistent.annotations()[PROVISIONED_BY], "driver");
         assert_eq!(persistent.spec.unwrap().claim_ref.unwrap().uid, claim.uid());
         assert!(marks(&sim, "pvc-1").is_empty());

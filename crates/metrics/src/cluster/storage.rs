@@ -7,6 +7,7 @@ use ballast_api::k8s::backup::RESTORING;
 use ballast_api::k8s::conditions::causes;
 use ballast_api::k8s::device::DeviceHealth;
 use ballast_api::k8s::records::WITNESS;
+use ballast_api::k8s::standby::STANDBY;
 use ballast_api::k8s::{BlockDevice, CStorPool, CStorVolume, CStorVolumeReplica, labels};
 use kube::ResourceExt;
 
@@ -55,7 +56,8 @@ impl Summary for Volume {
             desired: volume.spec.replication_factor,
             healthy: count(&["Healthy"]),
             degraded: count(&["Degraded", "Rebuilding"]),
-            restoring: volume.annotations().contains_key(RESTORING),
+            // Alerts ignore a restore, which fails by itself. A standby would stay offline unnoticed.
+            restoring: volume.annotations().contains_key(RESTORING) && !volume.labels().contains_key(STANDBY),
             causes: causes(&status.conditions).collect(),
         })
     }

@@ -19,6 +19,7 @@ use ballast_planner::view::{Group, Replica, State, Target, View};
 use kube::ResourceExt as _;
 
 use super::capacity::in_blocks;
+use super::usage::is_standby;
 
 /// The volume's new status. `formed` and `lastReplicaID` are copied from `old`; the controller
 /// writes them separately.
@@ -40,8 +41,10 @@ pub fn volume_status(
         ("Init", None, plan.waiting.clone().unwrap_or_default())
     } else {
         match (&view.group, target_outage(volume, old, &view.target)) {
-            // The target cannot serve without a quorum, so it is not the cause.
-            (Some(group), Some(("Offline", _))) if !group.has_quorum() => {
+            // The target cannot serve without a quorum, so it is not the cause. A standby has no target.
+            (Some(group), outage)
+                if !group.has_quorum() && (matches!(outage, Some(("Offline", _))) || is_standby(volume)) =>
+            {
                 let message = format!("no quorum: {healthy} of {voters} replicas are healthy; restore their pools");
                 ("Offline", Some(Cause::NoQuorum), message)
             }
@@ -379,6 +382,20 @@ mod tests {
         let old = CStorVolumeStatus { formed, phase: String::from("Healthy"), ..CStorVolumeStatus::default() };
         let time = || String::from("T");
         volume_status(&CStorVolume::new("v", spec), &old, view, &Plan::default(), &time, &time)
+    }
+
+    #[test]
+    fn a_standby_without_a_quorum_is_offline() {
+        let (mut view, mut volume) = (view(), CStorVolume::new("v", Default::default()));
+        volume.annotations_mut().insert(ballast_api::k8s::backup::RESTORING.into(), "uid".into());
+        volume.labels_mut().insert(ballast_api::k8s::standby::STANDBY.into(), "db".into());
+        let old = status(&view, true);
+        let phase =
+            |view: &View| volume_status(&volume, &old, view, &Plan::default(), &String::new, &String::new).phase;
+        for (lost, expected) in [(2, "Degraded"), (1, "Offline")] {
+            view.group.as_mut().unwrap().members[lost].in_contact = Some(false);
+            assert_eq!(phase(&view), expected);
+        }
     }
 
     #[test]

@@ -1,5 +1,6 @@
 //! Volumes that outlive their PVC.
 
+use ballast_api::k8s::standby::DRILL;
 use ballast_api::k8s::undelete::Kept;
 use k8s_openapi::api::core::v1::PersistentVolume;
 
@@ -9,7 +10,10 @@ use crate::identity::DRIVER;
 /// Volume `v` of PVC `db`, with a PersistentVolume in this phase.
 async fn provisioned(phase: Option<&str>) -> World {
     let world = World::new();
-    let claim = json!({ "metadata": { "name": "db", "namespace": NS, "labels": { "app": "old" } } });
+    let claim = json!({
+        "metadata": { "name": "db", "namespace": NS, "labels": { "app": "old" } },
+        "spec": { "resources": { "requests": { "storage": "64Mi" } } },
+    });
     world.sim.insert::<PersistentVolumeClaim>(&from_value(claim).unwrap()).unwrap();
     let mut request = request("v");
     request.parameters.insert("keepDeleted".into(), "1h".into());
@@ -19,7 +23,11 @@ async fn provisioned(phase: Option<&str>) -> World {
     if let Some(phase) = phase {
         let persistent = json!({
             "metadata": { "name": "v" },
-            "spec": { "csi": { "driver": DRIVER, "volumeHandle": "v" }, "claimRef": { "namespace": NS, "name": "db" } },
+            "spec": {
+                "capacity": { "storage": "1Gi" },
+                "csi": { "driver": DRIVER, "volumeHandle": "v" },
+                "claimRef": { "namespace": NS, "name": "db" },
+            },
             "status": { "phase": phase },
         });
         world.sim.insert::<PersistentVolume>(&from_value(persistent).unwrap()).unwrap();
@@ -42,15 +50,21 @@ async fn a_kept_volume_has_its_claims_labels_and_outlives_its_last_snapshot() {
     let kept = Kept::of(&world.volume("v")).unwrap().unwrap();
     assert_eq!((kept.keep_s, kept.persistent_volume.uid()), (3600, None));
     assert_eq!(kept.claim.labels()["app"], "new");
+    assert_eq!(json!(kept.claim)["spec"]["resources"]["requests"]["storage"], "64Mi");
     assert_eq!(world.publish("a", Mode::SingleNodeWriter).await.unwrap_err().code(), Code::NotFound);
 }
 
 #[tokio::test(start_paused = true)]
-async fn unbound_and_partly_restored_volumes_are_not_kept() {
+async fn unbound_temporary_and_partly_restored_volumes_are_not_kept() {
     let restoring = provisioned(Some("Released")).await;
     let mark = |volume: &mut CStorVolume| _ = volume.annotations_mut().insert(RESTORING.into(), "uid".into());
     restoring.sim.edit(NS, "v", mark).unwrap();
-    for world in [restoring, provisioned(None).await] {
+    let drill = provisioned(Some("Released")).await;
+    let label = |claim: &mut PersistentVolumeClaim| _ = claim.labels_mut().insert(DRILL.into(), "drill".into());
+    drill.sim.edit(NS, "db", label).unwrap();
+    drill.publish("a", Mode::SingleNodeWriter).await.unwrap();
+    drill.unpublish("a").await.unwrap();
+    for world in [restoring, drill, provisioned(None).await] {
         delete::volume(&world.controller(), "v").await.unwrap();
         assert!(world.controller().find("v").await.unwrap().is_none());
     }
@@ -58,7 +72,9 @@ async fn unbound_and_partly_restored_volumes_are_not_kept() {
 
 #[tokio::test(start_paused = true)]
 async fn a_late_deletion_spares_a_volume_that_is_bound_again() {
-    let world = provisioned(Some("Bound")).await;
-    assert_eq!(delete::volume(&world.controller(), "v").await.unwrap_err().code(), Code::FailedPrecondition);
-    assert!(records::is_live(&world.volume("v")));
+    for phase in ["Pending", "Available", "Bound"] {
+        let world = provisioned(Some(phase)).await;
+        assert_eq!(delete::volume(&world.controller(), "v").await.unwrap_err().code(), Code::FailedPrecondition);
+        assert!(records::is_live(&world.volume("v")));
+    }
 }
