@@ -89,6 +89,20 @@ impl Catalog {
         &self.damaged
     }
 
+    /// An unreadable manifest that may show the volume between these instants. Default names sort by their time.
+    pub(crate) fn damaged_between(&self, origin: &Origin, after_ms: u64, until_ms: Option<u64>) -> Option<&BackupName> {
+        let prefix = origin.volume_name.as_ref().map_or(origin.prefix.clone(), |name| format!("{name}-2"));
+        let mut named = self.named(origin);
+        named.retain(|backup| backup.name.as_str().starts_with(&prefix));
+        let before = named.iter().rfind(|backup| backup.snapshot.taken_ms <= after_ms);
+        let after = named.iter().find(|backup| until_ms.is_some_and(|until| backup.snapshot.taken_ms > until));
+        self.damaged.iter().find(|name| {
+            name.as_str().starts_with(&prefix)
+                && before.is_none_or(|backup| backup.name < **name)
+                && after.is_none_or(|backup| **name < backup.name)
+        })
+    }
+
     /// Oldest first, whatever their volume's id.
     pub(crate) fn named(&self, origin: &Origin) -> Vec<&BackupInfo> {
         let mut named: Vec<_> = self.backups().filter(|backup| origin.names(backup)).collect();

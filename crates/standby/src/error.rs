@@ -43,7 +43,7 @@ pub enum Error {
     Ambiguous { name: String, volumes: [String; 2] },
     #[error("{0} is now another volume; this standby keeps the earlier one, so create a second standby to follow it")]
     SourceReplaced(String),
-    #[error("a backup is dated {}, which is in the future, and is ignored; check both sites' clocks", rfc3339(*.0))]
+    #[error("a backup is dated {}, which is in the future; check both sites' clocks", rfc3339(*.0))]
     Clock(u64),
     #[error("the standby holds no whole backup yet")]
     Empty,

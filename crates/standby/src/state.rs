@@ -30,7 +30,7 @@ pub(crate) struct Step {
     pub(crate) lineage: Option<Lineage>,
     /// Where a journal continues it.
     pub(crate) position: Option<Position>,
-    /// A rewind has made it, so it is older than an earlier step.
+    /// It does not count as the newest state, because a rewind or an unfinished route has made it.
     pub(crate) is_rewound: bool,
 }
 

@@ -37,13 +37,7 @@ pub(super) async fn ship(
     }
     let mut options = ShipOptions::new(stream);
     options.interval = interval_seconds.map_or(options.interval, Duration::from_secs);
-    let print = |report: &Report| {
-        let mut report = report.clone();
-        if let Some(problem) = &mut report.problem {
-            problem.message = bucket.redact(&problem.message);
-        }
-        _ = writeln!(io::stdout(), "{SHIPPED}{}", json!(report));
-    };
+    let print = |report: &Report| _ = writeln!(io::stdout(), "{SHIPPED}{}", json!(report));
     let settings = bucket.settings()?;
     Err(failure(ballast_standby::ship(&settings, &shipments, &options, &print).await))
 }

@@ -1,15 +1,15 @@
 //! Chooses the next route. It never leads to an older state, or to another volume's.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::time::Duration;
 
-use ballast_backup::Repository;
+use ballast_backup::{BackupName, Repository};
 use tokio::time::Instant;
 
 use super::route::{Route, Start};
 use crate::catalog::{Catalog, Origin};
 use crate::error::{Cause, Error, Problem, Result};
-use crate::state::{State, Step, current};
+use crate::state::{Key, State, Step, current};
 use crate::time::is_in_future;
 
 /// Times in polls, so that a test can shorten them together.
@@ -29,6 +29,10 @@ pub(super) struct Planner {
     listed: Option<Instant>,
     last_segment: Option<Instant>,
     damaged: HashMap<Start, (Instant, Problem)>,
+    /// Since damage in a journal, segments are applied singly, so that all before it count.
+    singly_since: Option<Instant>,
+    /// A step that is dated in the future, and the backups that existed beside it.
+    misdated: Option<(Key, HashSet<BackupName>)>,
     /// The route that is being planned or applied.
     attempt: Option<Start>,
     pub(super) earliest_ms: Option<u64>,
@@ -46,6 +50,8 @@ impl Planner {
             listed: None,
             last_segment: None,
             damaged: HashMap::new(),
+            singly_since: None,
+            misdated: None,
             attempt: None,
             earliest_ms: None,
             warning: None,
@@ -54,7 +60,10 @@ impl Planner {
 
     pub(super) fn failed(&mut self, error: &Error) {
         if let (Some(start), Cause::Damaged) = (self.attempt.take(), error.cause()) {
-            self.damaged.insert(start, (Instant::now(), error.into()));
+            match start {
+                Start::Journal(_) if self.singly_since.is_none() => self.singly_since = Some(Instant::now()),
+                _ => _ = self.damaged.insert(start, (Instant::now(), error.into())),
+            }
         }
         if matches!(error, Error::Repository(ballast_backup::Error::NameTaken(_))) {
             self.catalog = Catalog::default();
@@ -66,6 +75,7 @@ impl Planner {
     pub(super) async fn next(&mut self, repository: &Repository, states: &[State]) -> Result<Plan> {
         let poll = self.poll;
         self.damaged.retain(|_, (since, _)| since.elapsed() < poll * RETRY_DAMAGE_AFTER);
+        self.singly_since.take_if(|since| since.elapsed() >= poll * RETRY_DAMAGE_AFTER);
         let mut origins = self.origins.clone();
         for (origin, state) in origins.iter_mut().zip(states) {
             origin.volume_id = state.source.clone().or(origin.volume_id.take());
@@ -83,7 +93,7 @@ impl Planner {
             let sources = origins.iter().map(|origin| origin.volume_id.clone().unwrap_or_default()).collect();
             let mut route = Route::from_step(*position, *instant_ms, sources);
             if self.may_try(&route, &mut obstacle) {
-                route.extend(repository, SEGMENTS_PER_STEP, 0, self.until_ms).await?;
+                route.extend(repository, self.at_most(SEGMENTS_PER_STEP), 0, self.until_ms).await?;
                 if route.has_increments() && (self.until_ms.is_none() || route.instant_ms >= *instant_ms) {
                     self.last_segment = Some(Instant::now());
                     self.warning = None;
@@ -99,6 +109,10 @@ impl Planner {
             self.warning = obstacle.or_else(|| self.warn(&origins, step).as_ref().map(Problem::from));
         }
         Ok(Plan::Wait(self.warning.clone()))
+    }
+
+    fn at_most(&self, segments: usize) -> usize {
+        if self.singly_since.is_some() { 1 } else { segments }
     }
 
     fn go(&mut self, route: Route) -> Plan {
@@ -127,13 +141,19 @@ impl Planner {
     ) -> Result<Option<Route>> {
         let step = current(states, self.until_ms);
         let position = step.and_then(|step| step.position);
-        // A journal is followed whatever its clock says, but its wrong dates must not hide later backups for good.
-        let reached = match step {
-            Some(step) if is_in_future(step.instant_ms) => Some(states[0].applied_ms),
-            other => other.map(|step| step.instant_ms),
-        };
+        let mut reached = step.map(|step| step.instant_ms);
         let mut routes: Vec<Route> = self.catalog.sets(origins)?.iter().map(|set| Route::to_backups(set)).collect();
         routes.retain(|route| self.until_ms.is_none_or(|until| route.instant_ms <= until));
+        // A journal is followed whatever its dates. Either site's clock may be the wrong one, so only a backup that
+        // appears later can replace such a step.
+        if let Some(step) = step.filter(|step| is_in_future(step.instant_ms)) {
+            self.misdated.take_if(|(key, _)| *key != step.key);
+            let names = || (step.key, self.catalog.backups().map(|backup| backup.name.clone()).collect());
+            let (_, known) = self.misdated.get_or_insert_with(names);
+            routes.retain(|route| route.backup().is_some_and(|backup| !known.contains(&backup.name)));
+            reached = Some(states[0].applied_ms);
+            obstacle.get_or_insert_with(|| Problem::from(&Error::Clock(step.instant_ms)));
+        }
         let is_passed = |route: &Route| position.zip(route.position).is_some_and(|(own, other)| own.includes(other));
         let prefers_journal = self.until_ms.is_none()
             && self.last_segment.is_some_and(|at| at.elapsed() < self.poll * PREFER_JOURNAL_FOR);
@@ -152,7 +172,7 @@ impl Planner {
             {
                 route.start = Start::Journal(start);
                 if self.may_try(&route, obstacle) {
-                    route.extend(repository, MAX_SEGMENTS, u64::MAX, self.until_ms).await?;
+                    route.extend(repository, self.at_most(MAX_SEGMENTS), u64::MAX, self.until_ms).await?;
                     newer.push(route);
                 }
             }
@@ -188,6 +208,14 @@ impl Planner {
 
     fn warn(&self, origins: &[Origin], step: Option<&Step>) -> Option<Error> {
         let Some(step) = step else { return self.until_ms.map(Error::TooEarly) };
+        let mut damaged =
+            origins.iter().filter_map(|it| self.catalog.damaged_between(it, step.instant_ms, self.until_ms));
+        if step.backed_up.is_some()
+            && let Some(name) = damaged.next()
+        {
+            let reason = String::from("it may be a newer backup of this volume; delete it to go on without it");
+            return Some(ballast_backup::Error::Corrupt { object: format!("backups/{name}"), reason }.into());
+        }
         if self.until_ms.is_some() {
             return None;
         }

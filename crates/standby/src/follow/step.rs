@@ -56,15 +56,7 @@ pub(super) async fn apply(group: &mut Group, repository: &Repository, catalog: &
         let (leg, Written { anchor, end }) = (&route.legs[index], written[index]);
         let is_rewound = until_ms.is_some() && newest_ms > Some(route.instant_ms);
         if let (Some((snapshot, lineage)), Some(backup)) = (anchor, &leg.backup) {
-            state.steps.push(Step {
-                key: keys[0],
-                snapshot,
-                instant_ms: backup.snapshot.taken_ms,
-                backed_up: Some(backup.snapshot.snapshot_id.clone()),
-                lineage: Some(lineage),
-                position: backup.journal(),
-                is_rewound,
-            });
+            state.steps.push(Step { key: keys[0], is_rewound, ..spare_step(backup, snapshot, lineage) });
         }
         state.steps.extend(end.map(|snapshot| Step {
             key: keys[1],
@@ -83,6 +75,19 @@ pub(super) async fn apply(group: &mut Group, repository: &Repository, catalog: &
     };
     group.update(commit).await?;
     group.prune(true).await
+}
+
+/// A step that can be a base, but is not the newest state.
+fn spare_step(backup: &BackupInfo, snapshot: SnapshotId, lineage: Lineage) -> Step {
+    Step {
+        key: Key::random(),
+        snapshot,
+        instant_ms: backup.snapshot.taken_ms,
+        backed_up: Some(backup.snapshot.snapshot_id.clone()),
+        lineage: Some(lineage),
+        position: backup.journal(),
+        is_rewound: true,
+    }
 }
 
 /// The snapshots after a route's backup, and after its increments.
@@ -118,7 +123,10 @@ impl Transfer<'_> {
             } else {
                 self.download(backup).await?;
                 if route.has_increments() {
-                    self.forget_download().await?;
+                    // An interruption of the replay must not repeat the download.
+                    let mut state = State { download: None, source: Some(leg.source.clone()), ..self.state().clone() };
+                    state.steps.push(spare_step(backup, volume.take(STEPS).await?, runs.lineage()));
+                    writer.save(state.encode()).await?;
                 }
             }
             written.anchor = Some((volume.take(STEPS).await?, runs.lineage()));

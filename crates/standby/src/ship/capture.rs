@@ -62,6 +62,15 @@ pub(super) async fn find(volumes: &[Volume], prefix: &str, wanted: &[SnapshotId]
     }))
 }
 
+/// Each volume's newest snapshot among `wanted`.
+pub(super) async fn newest(volumes: &[Volume], prefix: &str, wanted: &[SnapshotId]) -> Result<Vec<SnapshotId>> {
+    Ok(views(volumes)
+        .await?
+        .iter()
+        .filter_map(|view| select(view, prefix, |id, _| wanted.contains(&id)).pop())
+        .collect())
+}
+
 pub(super) async fn prune(volumes: &[Volume], prefix: &str, keep: &[SnapshotId]) -> Result<()> {
     for (volume, view) in volumes.iter().zip(views(volumes).await?) {
         volume.prune(&view, select(&view, prefix, |id, _| !keep.contains(&id))).await?;

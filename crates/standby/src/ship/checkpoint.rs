@@ -55,6 +55,25 @@ impl Checkpoints<'_> {
         Ok((complete, unfinished))
     }
 
+    /// Deletes this stream's unfinished checkpoints. Call it when none can be resumed.
+    pub(super) async fn delete_abandoned(&self) -> Result<()> {
+        for shipment in self.shipments {
+            for backup in self.repository.known_backups(&shipment.volume.id.to_string()).await? {
+                if !backup.is_complete
+                    && backup.snapshot_id.is_some()
+                    && self.repository.incomplete(&backup.name).await?.is_some_and(|it| self.is_own(&it.labels))
+                {
+                    Box::pin(self.repository.delete(&backup.name, &|_| {})).await?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn is_own(&self, labels: &BTreeMap<String, String>) -> bool {
+        labels.get(STREAM_LABEL).is_some_and(|stream| stream == self.stream)
+    }
+
     /// Creates or resumes the backups of a capture, and returns their instant.
     pub(super) async fn create(&self, capture: &Capture) -> Result<u64> {
         let mut instant_ms = 0;
@@ -80,18 +99,49 @@ impl Checkpoints<'_> {
         let prefixes: Vec<String> = self.shipments.iter().map(|shipment| shipment.prefix.clone()).collect();
         let mut catalog = Catalog::default();
         catalog.refresh(self.repository, &prefixes).await?;
-        let is_old = |backup: &&BackupInfo| {
-            backup.labels.get(STREAM_LABEL).is_some_and(|stream| stream == self.stream)
+        let is_own = |backup: &&BackupInfo| {
+            self.is_own(&backup.labels)
                 && self.shipments.iter().any(|shipment| shipment.volume.id.to_string() == backup.snapshot.volume_id)
-                && backup.snapshot.taken_ms < newest_ms.saturating_sub(history_ms)
         };
-        let mut old: Vec<&BackupInfo> = catalog.backups().filter(is_old).collect();
-        old.sort_by_key(|backup| backup.snapshot.taken_ms);
-        let kept = old.last().map(|backup| backup.snapshot.taken_ms);
-        old.retain(|backup| Some(backup.snapshot.taken_ms) != kept);
+        let old = expired(catalog.backups().filter(is_own).collect(), newest_ms.saturating_sub(history_ms));
         for backup in old {
             Box::pin(self.repository.delete(&backup.name, &|_| {})).await?;
         }
         Ok(())
+    }
+}
+
+/// The checkpoints before the last one that precedes `start_ms`. Within its journal, positions overrule dates.
+fn expired(mut checkpoints: Vec<&BackupInfo>, start_ms: u64) -> Vec<&BackupInfo> {
+    checkpoints.sort_by_key(|backup| backup.snapshot.taken_ms);
+    let Some(kept) = checkpoints.iter().copied().rfind(|backup| backup.snapshot.taken_ms < start_ms) else {
+        return Vec::new();
+    };
+    checkpoints.retain(|backup| match backup.journal().zip(kept.journal()) {
+        Some((own, kept)) if own.includes(kept) => false,
+        Some((own, kept)) if kept.includes(own) => true,
+        _ => backup.snapshot.taken_ms < kept.snapshot.taken_ms,
+    });
+    checkpoints
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_wrong_date_neither_pins_a_journal_nor_expires_a_newer_checkpoint() {
+        let checkpoint = |(number, taken_ms): (usize, u64)| -> BackupInfo {
+            let snapshot = serde_json::json!({
+                "volume_id": "v", "volume_name": "", "snapshot_id": "s", "snapshot_name": "", "taken_ms": taken_ms, "size": 0,
+            });
+            let backup = serde_json::json!({
+                "name": format!("c{number}"), "snapshot": snapshot, "created_ms": 0, "data_bytes": 0, "uploaded_bytes": 0,
+                "labels": {JOURNAL_LABEL: format!("{}/{number}", "07".repeat(16))},
+            });
+            serde_json::from_value(backup).unwrap()
+        };
+        let all: Vec<BackupInfo> = [10, 9000, 30, 40, 1].into_iter().enumerate().map(checkpoint).collect();
+        assert_eq!(expired(all.iter().collect(), 35), [&all[0], &all[1]]);
     }
 }

@@ -19,7 +19,7 @@ pub use self::capture::{prefix as stream_prefix, retain_streams};
 use self::checkpoint::Checkpoints;
 pub use self::checkpoint::Shipment;
 use crate::error::{Cause, Error, Problem, Result};
-use crate::time::{backoff, with_store_timeout};
+use crate::time::{backoff, now_ms, with_store_timeout};
 use crate::volume::{Volume, select, views};
 
 /// The history of volumes without a rewind window.
@@ -80,6 +80,7 @@ pub async fn ship(
     on_report: &(dyn Fn(&Report) + Sync),
 ) -> Error {
     let shipper = Shipper {
+        settings: with_store_timeout(settings),
         shipments,
         volumes: shipments.iter().map(|shipment| shipment.volume.clone()).collect(),
         prefix: capture::prefix(&options.stream),
@@ -87,10 +88,10 @@ pub async fn ship(
         on_report,
         progress: watch::Sender::new(Report::default()),
     };
-    let (settings, mut failures) = (with_store_timeout(settings), 0);
+    let mut failures = 0;
     loop {
         let before = shipper.progress.borrow().instant_ms;
-        let Err(error) = Box::pin(shipper.run(&settings)).await;
+        let Err(error) = Box::pin(shipper.run()).await;
         if error.cause() == Cause::Refused {
             return error;
         }
@@ -100,6 +101,7 @@ pub async fn ship(
 }
 
 struct Shipper<'a> {
+    settings: Settings,
     shipments: &'a [Shipment],
     volumes: Vec<Volume>,
     prefix: String,
@@ -122,39 +124,64 @@ impl Shipper<'_> {
     }
 
     async fn failed(&self, error: &Error, failures: u32) {
-        tracing::warn!(%error, "the continuous backup cannot advance");
-        (self.on_report)(&Report { instant_ms: self.progress.borrow().instant_ms, problem: Some(error.into()) });
+        let problem = Problem::redacted(error, &self.settings);
+        tracing::warn!(error = problem.message, "the continuous backup cannot advance");
+        (self.on_report)(&Report { instant_ms: self.progress.borrow().instant_ms, problem: Some(problem) });
         sleep(backoff(self.options.interval, failures)).await;
     }
 
-    async fn run(&self, settings: &Settings) -> Result<Infallible> {
+    async fn run(&self) -> Result<Infallible> {
+        let settings = &self.settings;
         // A repository that has vanished may only be unmounted, and must not be replaced.
         let has_stored = self.progress.borrow().instant_ms.is_some();
         let repository =
             if has_stored { Repository::open(settings).await? } else { Repository::open_or_init(settings).await? };
         let checkpoints =
             Checkpoints { repository: &repository, shipments: self.shipments, stream: &self.options.stream };
-        let (complete, unfinished) = checkpoints.known().await?;
-        let known = [&complete[..], &unfinished].concat();
-        capture::prune(&self.volumes, &self.prefix, &known).await?;
-        if let Some(interrupted) = capture::find(&self.volumes, &self.prefix, &unfinished).await? {
-            match checkpoints.create(&interrupted).await {
-                Ok(instant_ms) => self.stored(instant_ms),
-                Err(Error::Repository(error)) if error.is_transient() => return Err(error.into()),
-                // The next snapshot may lack the block that cannot be read.
-                Err(error) => {
-                    capture::prune(&self.volumes, &self.prefix, &complete).await?;
-                    tracing::warn!(%error, "giving up an interrupted checkpoint");
-                }
-            }
-        }
+        self.recover(&checkpoints).await?;
+        let started = Instant::now();
         let first = capture::take(&self.volumes, &self.prefix, Position::start()).await?;
         let instant_ms = checkpoints.create(&first).await?;
         self.stored(instant_ms);
         let bases = watch::Sender::new(Bases { complete: first.clone(), pending: None });
         tokio::select! {
             result = Box::pin(self.write_segments(&repository, first, &bases)) => result,
-            result = Box::pin(self.write_checkpoints(&checkpoints, instant_ms, &bases)) => result,
+            result = Box::pin(self.write_checkpoints(&checkpoints, (started, instant_ms), &bases)) => result,
+        }
+    }
+
+    /// Finishes an interrupted checkpoint, and removes all else that earlier runs have left but the next one's base.
+    async fn recover(&self, checkpoints: &Checkpoints<'_>) -> Result<()> {
+        let (mut complete, unfinished) = checkpoints.known().await?;
+        if let Some(interrupted) = capture::find(&self.volumes, &self.prefix, &unfinished).await? {
+            match self.checkpoint(checkpoints, &interrupted).await {
+                Ok(instant_ms) => self.stored(instant_ms),
+                Err(Error::Repository(error)) if error.is_transient() => return Err(error.into()),
+                Err(error @ Error::Pools { .. }) => return Err(error),
+                // The next snapshot may lack the block that cannot be read.
+                Err(error) => self.failed(&error, 0).await,
+            }
+            complete = checkpoints.known().await?.0;
+        }
+        let bases = capture::newest(&self.volumes, &self.prefix, &complete).await?;
+        capture::prune(&self.volumes, &self.prefix, &bases).await?;
+        if !unfinished.is_empty()
+            && let Err(error) = checkpoints.delete_abandoned().await
+        {
+            self.failed(&error, 0).await;
+        }
+        Ok(())
+    }
+
+    async fn checkpoint(&self, checkpoints: &Checkpoints<'_>, capture: &Capture) -> Result<u64> {
+        let mut failures = 0;
+        loop {
+            self.check_exist([capture; 2]).await?;
+            match checkpoints.create(capture).await {
+                Err(error) if failures + 1 < ATTEMPTS => self.failed(&error, failures).await,
+                result => return result,
+            }
+            failures += 1;
         }
     }
 
@@ -219,27 +246,22 @@ impl Shipper<'_> {
     async fn write_checkpoints(
         &self,
         checkpoints: &Checkpoints<'_>,
-        mut newest_ms: u64,
+        (started, first_ms): (Instant, u64),
         bases: &watch::Sender<Bases>,
     ) -> Result<Infallible> {
+        let mut newest_ms = first_ms.min(now_ms());
         loop {
             let history = self.options.history(&bases.borrow().complete);
             let expired = checkpoints.expire(newest_ms, history.as_millis() as u64).await;
-            self.progress.send_modify(|report| report.problem = expired.as_ref().err().map(Problem::from));
+            self.progress.send_modify(|report| {
+                report.problem = expired.as_ref().err().map(|error| Problem::redacted(error, &self.settings))
+            });
             let pending =
                 bases.subscribe().wait_for(|bases| bases.pending.is_some()).await.map(|it| it.pending.clone());
             let Ok(Some(capture)) = pending else { unreachable!("the sender is borrowed, so the wait cannot fail") };
-            for attempt in 1.. {
-                self.check_exist([&capture; 2]).await?;
-                match checkpoints.create(&capture).await {
-                    Ok(instant_ms) => {
-                        newest_ms = instant_ms;
-                        break;
-                    }
-                    Err(error) if attempt == ATTEMPTS => return Err(error),
-                    Err(error) => self.failed(&error, attempt - 1).await,
-                }
-            }
+            // A clock that jumps forward must not expire the history.
+            let instant_ms = self.checkpoint(checkpoints, &capture).await?;
+            newest_ms = instant_ms.min(first_ms + started.elapsed().as_millis() as u64);
             bases.send_replace(Bases { complete: capture, pending: None });
         }
     }

@@ -6,7 +6,7 @@ use ballast_api::SnapshotId;
 use ballast_api::control::snapshot_request::Action;
 use ballast_api::control::standby_snapshots_client::StandbySnapshotsClient;
 use ballast_backup::volume::{BLOCK, Sink as _};
-use ballast_backup::{BackupInfo, Repository};
+use ballast_backup::{BackupInfo, CreateRequest, JOURNAL_LABEL, Position, Repository, Segment, Track};
 use ballast_backup_volume::{Overwrite, Revert, VolumeSink};
 use ballast_client::BlockDevice as _;
 use ballast_standby::{self as standby, Catalog, Cause, Error, Volume, now_ms};
@@ -213,6 +213,61 @@ async fn the_first_state_of_a_new_standby_includes_the_journal() {
     let volumes = world.standby().await;
     let _follower = world.follow(&volumes, None);
     assert!(world.promote(&volumes, None).await >= written);
+}
+
+/// Writes a checkpoint and three segments by a clock that is ahead. Returns the last two segments' instants.
+async fn journal(world: &mut World, ahead_ms: u64) -> [u64; 2] {
+    let (volume, mut position, mut instants) = (world.sources[0].clone(), Position::start(), [0; 2]);
+    let mut base = world.here.snapshot(&volume).await;
+    let mut request = CreateRequest::new(format!("disk0.0{}", position.suffix()).parse().unwrap());
+    request.labels.insert(JOURNAL_LABEL.into(), position.to_string());
+    world.repository.create(&request, &world.here.source(&volume, base).await, &|_| {}).await.unwrap();
+    for block in 0..3 {
+        sleep(Duration::from_millis(20)).await;
+        world.write(block..block + 1).await;
+        let next = world.here.snapshot(&volume).await;
+        position = position.next();
+        instants = [instants[1], now_ms() + ahead_ms];
+        let source = world.here.source(&volume, next).await;
+        let increment = world.repository.upload_increment(position, &base.to_string(), &source).await.unwrap();
+        let track = Track::new(volume.id().to_string(), next.to_string(), vec![increment]);
+        world.repository.append(&Segment::new(position, instants[1], false, vec![track])).await.unwrap();
+        base = next;
+    }
+    instants
+}
+
+#[tokio::test]
+async fn all_segments_before_a_damaged_one_are_applied() {
+    let mut world = World::new(1).await;
+    let [intact, _] = journal(&mut world, 0).await;
+    std::fs::write(world.files("journal-data").iter().max().unwrap(), "damaged").unwrap();
+    let volumes = world.standby().await;
+    let _follower = world.follow(&volumes, None);
+    world.reach(&volumes, intact).await;
+    world.stall(&volumes, Cause::Damaged).await;
+    assert_eq!(world.promote(&volumes, None).await, intact);
+}
+
+#[tokio::test]
+async fn a_step_from_the_future_is_reported_and_yields_to_a_later_backup() {
+    let mut world = World::new(1).await;
+    let ([_, misdated], volumes) = (journal(&mut world, NEVER).await, world.standby().await);
+    let _follower = world.follow(&volumes, None);
+    assert_eq!(world.stall(&volumes, Cause::Clock).await.newest_ms, Some(misdated));
+    world.write(7..9).await;
+    let later = instant(&world.back_up().await);
+    world.wait(&volumes, |status| status.newest_ms == Some(later)).await;
+    assert_eq!(world.promote(&volumes, None).await, later);
+}
+
+#[tokio::test]
+async fn a_rewind_does_not_pass_an_unreadable_manifest_silently() {
+    let (world, volumes, _) = started(1).await;
+    let second = world.back_up().await;
+    std::fs::write(world.path(&format!("repository/backups/{}", second[0].name)), "damaged").unwrap();
+    let _follower = world.follow(&volumes, Some(now_ms()));
+    assert_eq!(world.stall(&volumes, Cause::Damaged).await.rewound_ms, None);
 }
 
 #[tokio::test]
