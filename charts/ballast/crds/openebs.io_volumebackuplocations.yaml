@@ -30,10 +30,14 @@ spec:
     name: v1alpha1
     schema:
       openAPIV3Schema:
-        description: An S3 bucket that holds backups. Only locations in Ballast's namespace are used.
+        description: >-
+          An S3 bucket or a PVC that holds backups. Only locations in Ballast's namespace
+          are used.
         properties:
           spec:
-            description: An S3 bucket that holds backups. Only locations in Ballast's namespace are used.
+            description: >-
+              An S3 bucket or a PVC that holds backups. Only locations in Ballast's namespace
+              are used.
             properties:
               addressing:
                 description: "\"path\" (the default) or \"virtual-host\": whether the bucket's name goes in the path or the host name."
@@ -231,10 +235,25 @@ spec:
                 description: The bucket's region. The default is us-east-1.
                 nullable: true
                 type: string
+              role:
+                description: Uses a cloud role instead of keys.
+                nullable: true
+                properties:
+                  serviceAccountName:
+                    description: |-
+                      A ServiceAccount in Ballast's namespace that has the role. The Jobs run under it. The operator's own
+                      ServiceAccount needs the role too.
+                    maxLength: 253
+                    pattern: ^[a-z0-9]([-.a-z0-9]*[a-z0-9])?$
+                    type: string
+                required:
+                - serviceAccountName
+                type: object
               secretName:
                 description: |-
                   A Secret in Ballast's namespace with the keys `AWS_ACCESS_KEY_ID` and `AWS_SECRET_ACCESS_KEY`.
-                  The optional key `passphrase` encrypts the backups, and `ca.crt` verifies the server.
+                  The optional key `passphrase` encrypts the backups, and `ca.crt` verifies the server. A PVC or a cloud role
+                  needs no keys, and then the Secret is optional.
                 maxLength: 253
                 pattern: ^[a-z0-9]([-.a-z0-9]*[a-z0-9])?$
                 type: string
@@ -257,19 +276,23 @@ spec:
                   type: object
                 type: array
               url:
-                description: "`s3://BUCKET` or `s3://BUCKET/PREFIX`. The bucket must exist."
+                description: "`s3://BUCKET[/PREFIX]`, or `pvc://CLAIM[/DIRECTORY]` for a PVC in Ballast's namespace. Either must exist."
                 maxLength: 1024
-                pattern: ^s3://
+                pattern: ^(s3|pvc)://
                 type: string
             required:
             - namespaces
-            - secretName
             - url
             type: object
           status:
             description: The result of the last check of the bucket.
             nullable: true
             properties:
+              backedUpNamespaces:
+                description: The namespaces that have backups, sorted; at most 5000.
+                items:
+                  type: string
+                type: array
               backupCount:
                 default: 0
                 description: The number of complete backups in the bucket, from any cluster.

@@ -42,7 +42,7 @@ spec:
               claimLabels:
                 additionalProperties:
                   type: string
-                description: Labels of the new PVC.
+                description: Labels of the new PVC, in addition to any that `restoreMetadata` gives it.
                 type: object
               claimName:
                 description: The PVC to create in this namespace. It must not exist.
@@ -54,6 +54,12 @@ spec:
                 maxLength: 253
                 pattern: ^[a-z0-9]([-.a-z0-9]*[a-z0-9])?$
                 type: string
+              restoreMetadata:
+                description: >-
+                  Give the PVC the labels, the attributes class and the requested size of the one
+                  that was backed up.
+                nullable: true
+                type: boolean
               size:
                 description: >-
                   Size of the new PVC, a Kubernetes quantity. The default and minimum is the

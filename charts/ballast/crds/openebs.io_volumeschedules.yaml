@@ -54,6 +54,18 @@ spec:
                 required:
                 - location
                 type: object
+              continuous:
+                description: "With `backup`: also uploads the PVCs' changes every few seconds, for a VolumeStandby."
+                nullable: true
+                properties:
+                  intervalSeconds:
+                    description: The time between uploads, 1 to 300. The default is 5.
+                    format: int32
+                    maximum: 300.0
+                    minimum: 1.0
+                    nullable: true
+                    type: integer
+                type: object
               fullSchedule:
                 description: >-
                   A cron expression. The first backup of each volume at or after each of its
@@ -159,6 +171,21 @@ spec:
             description: When a schedule runs.
             nullable: true
             properties:
+              continuous:
+                description: Present with `spec.continuous`.
+                nullable: true
+                properties:
+                  instant:
+                    description: >-
+                      The location has all PVCs up to this instant, RFC 3339. It is refreshed about
+                      once a minute.
+                    nullable: true
+                    type: string
+                  message:
+                    default: ""
+                    description: Why uploads are not advancing.
+                    type: string
+                type: object
               lastScheduleTime:
                 description: The scheduled time of the last run, RFC 3339.
                 nullable: true
