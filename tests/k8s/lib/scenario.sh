@@ -20,6 +20,7 @@ show_cluster() {
     for node in $UML_NODES; do tail -n 15 "$STATE/$node/log/console.log" | sed "s/^/$node: /" || true; done
     kubectl get nodes,pods,pv,pvc -A -o wide
     kubectl get events -A --sort-by=.metadata.creationTimestamp | tail -n 25
+    kubectl get events -A --field-selector type=Warning --sort-by=.lastTimestamp | tail -n 10
   } 2>&1 | cut -c1-300
   show_details 2>&1 | cut -c1-1200
   echo "----"

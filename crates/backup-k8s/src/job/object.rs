@@ -116,9 +116,11 @@ impl NewJob<'_> {
             if let Some(url) = ClaimUrl::parse(&location.url).map_err(serde_json::Error::custom)? {
                 volumes.push(json!({"name": "repository", "persistentVolumeClaim": {"claimName": url.claim}}));
                 mounts.push(json!({"name": "repository", "mountPath": MOUNT}));
-                // A new file system belongs to root.
-                security =
-                    Some(json!({"runAsGroup": NOBODY, "fsGroup": NOBODY, "fsGroupChangePolicy": "OnRootMismatch"}));
+                // A new file system belongs to root. containerd refuses a sandbox with a group but no user.
+                security = Some(json!({
+                    "runAsUser": NOBODY, "runAsGroup": NOBODY,
+                    "fsGroup": NOBODY, "fsGroupChangePolicy": "OnRootMismatch",
+                }));
             }
         }
         let role = self.location.and_then(|location| location.role.as_ref());
