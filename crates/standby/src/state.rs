@@ -108,7 +108,9 @@ pub(crate) fn retained(states: &[State], with_anchors: bool) -> Vec<Key> {
         return states.iter().flat_map(|state| &state.steps).map(|step| step.key).collect();
     };
     let mut keys = vec![newest.key];
-    keys.extend(current(states, states[0].until_ms).map(|step| step.key));
+    // A mistyped time must not discard the previous rewind, whose history may have expired.
+    let shown = current(states, states[0].until_ms).or_else(|| committed(states).pop());
+    keys.extend(shown.map(|step| step.key));
     let anchors = committed(states).into_iter().rev().filter(|step| with_anchors && step.backed_up.is_some());
     for (newer, step) in anchors.take(MAX_ANCHORS).enumerate() {
         let is_in_history = step.position.is_some() && states[0].earliest_ms.is_some_and(|at| step.instant_ms >= at);
@@ -153,6 +155,7 @@ mod tests {
         let states = [State { until_ms: Some(6), ..state(&[(9, false), (3, true), (5, true)]) }];
         assert_eq!(retained(&states, false), [9, 5].map(|instant| Key::from_bytes([instant; 16])));
         assert_eq!(current(&states, Some(2)), None);
+        assert_eq!(retained(&[State { until_ms: Some(2), ..states[0].clone() }], false), retained(&states, false));
     }
 
     #[test]

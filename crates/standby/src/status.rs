@@ -1,5 +1,6 @@
 //! Reads a standby's state without disturbing its follower.
 
+use ballast_api::VolumeId;
 use ballast_api::control::StandbyView;
 use ballast_backup::volume::BLOCK;
 
@@ -11,6 +12,8 @@ use crate::volume::{Volume, views};
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Status {
+    /// The volumes that the follower was started with.
+    pub group: Vec<VolumeId>,
     /// The newest whole state, in milliseconds since 1970 by the source's clock.
     pub newest_ms: Option<u64>,
     /// The limit that the follower was last started with.
@@ -55,6 +58,7 @@ pub async fn status(volumes: &[Volume]) -> Result<Status> {
     };
     let rewound = if first.has_arrived { current(&states, first.until_ms) } else { None };
     Ok(Status {
+        group: first.group.clone(),
         newest_ms: current(&states, None).map(|step| step.instant_ms),
         until_ms: first.until_ms,
         rewound_ms: rewound.map(|step| step.instant_ms),

@@ -57,6 +57,12 @@ pub(crate) fn is_promoted_without_its_repository() -> TestResult {
     run(&site, &format!("{follow} --to @{second}"))?;
     fs::remove_dir_all(&directory)?;
     drop(source);
+    // The pools alone are enough.
+    site.kill_everything()?;
+    for lost in ["restores", "standbys"] {
+        fs::remove_dir_all(site.data_dir().join(lost))?;
+    }
+    site.up()?;
     let promoted_ms = reported_ms(&run(&site, "standby promote copy --rewound --yes --json")?)?;
     ensure!((written_ms..=second * 1000).contains(&promoted_ms), "a rewind to @{second} gave {promoted_ms}");
     earlier.expect(&site, "copy")?;

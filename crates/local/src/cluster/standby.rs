@@ -72,8 +72,7 @@ impl Cluster {
         if record.is_some() || !RestoreMarker::of(&self.dir, id).is_standby()? {
             return Ok(record);
         }
-        let (source, source_id) = (String::new(), String::new());
-        Ok(Some(StandbyRecord { group: id, names: Vec::new(), source, source_id, stage: Stage::Following }))
+        Ok(Some(recovered(id)))
     }
 
     pub(super) async fn record_standby(&self, id: VolumeId, record: Option<StandbyRecord>) -> io::Result<()> {
@@ -106,14 +105,31 @@ impl Cluster {
         self.record_stage(&ids, Stage::Following).await
     }
 
-    /// [`Stage::Promoted`] also serves the volumes. Idempotent.
+    /// [`Stage::Promoted`] also serves the volumes, and [`Stage::Following`] recreates lost records and markers. Idempotent.
     pub(crate) async fn set_stage(&self, ids: &[VolumeId], stage: Stage) -> Result<(), StandbyError> {
         let _change = self.changes.lock().await;
+        if stage == Stage::Following {
+            self.recover_standby(ids).await?;
+        }
         self.record_stage(ids, stage).await?;
         if matches!(stage, Stage::Promoted { .. }) {
             for id in ids {
                 self.change_marker(*id, RestoreMarker::clear).await?;
             }
+            self.push_volumes_or_retry().await;
+        }
+        Ok(())
+    }
+
+    async fn recover_standby(&self, ids: &[VolumeId]) -> Result<(), StandbyError> {
+        let volumes = self.known_placements(None)?;
+        for volume in volumes.into_iter().filter(|volume| ids.contains(&volume.id) && !volume.is_restoring) {
+            match volume.standby {
+                Some(StandbyRecord { stage: Stage::Promoted { .. }, .. }) => continue,
+                Some(_) => {}
+                None => self.record_standby(volume.id, Some(recovered(ids[0]))).await?,
+            }
+            self.change_marker(volume.id, |marker| marker.set(STANDBY)).await?;
             self.push_volumes_or_retry().await;
         }
         Ok(())
@@ -160,6 +176,11 @@ impl Cluster {
         }
         Ok(())
     }
+}
+
+/// It names no source, so the volume can be promoted but cannot follow.
+fn recovered(group: VolumeId) -> StandbyRecord {
+    StandbyRecord { group, names: Vec::new(), source: String::new(), source_id: String::new(), stage: Stage::Following }
 }
 
 /// Checks that `existing` and `added` new volumes form the group `names`. Returns its id, if it has one.

@@ -192,6 +192,7 @@ impl Shipper<'_> {
         bases: &watch::Sender<Bases>,
     ) -> Result<Infallible> {
         let (mut captured_at, mut checkpoint_at) = (Instant::now(), Instant::now());
+        let start = last.position;
         loop {
             let next = match self.capture_after(&last, bases, captured_at + self.options.interval).await {
                 Ok(next) => next,
@@ -207,6 +208,11 @@ impl Shipper<'_> {
                 self.check_exist([&last, &next]).await?;
                 match segment::upload(repository, &self.volumes, (&last, &next), is_checkpoint).await {
                     Ok(instant_ms) => {
+                        // A store that was reverted has a gap, which only a new checkpoint closes.
+                        if last.position != start && matches!(repository.segment(last.position).await, Ok(None)) {
+                            let object = format!("journal/{}", last.position);
+                            return Err(ballast_backup::Error::Missing { object }.into());
+                        }
                         self.stored(instant_ms);
                         break;
                     }

@@ -20,6 +20,8 @@ pub(super) async fn upload(
     (last, next): (&Capture, &Capture),
     is_checkpoint: bool,
 ) -> Result<u64> {
+    // Writes to a directory succeed even while its file system is unmounted.
+    repository.check_key().await?;
     let mut tracks = Vec::new();
     for first in (0..volumes.len()).step_by(UPLOADS_AT_ONCE) {
         let mut uploads = Vec::new();
@@ -31,6 +33,7 @@ pub(super) async fn upload(
     }
     let (tracks, instants): (Vec<Track>, Vec<u64>) = tracks.into_iter().unzip();
     repository.append(&Segment::new(next.position, instants[0], is_checkpoint, tracks)).await?;
+    repository.check_key().await?;
     Ok(instants[0])
 }
 

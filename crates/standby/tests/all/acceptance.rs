@@ -271,6 +271,24 @@ async fn a_rewind_does_not_pass_an_unreadable_manifest_silently() {
 }
 
 #[tokio::test]
+async fn a_shipper_notices_a_repository_that_is_unmounted_or_reverted() {
+    let (world, volumes, _) = started(1).await;
+    let _shipper = world.ship(50, NEVER, NEVER);
+    for folder in ["repository", "repository/journal"] {
+        eventually(async || world.files("journal").get(2).map(drop).ok_or_else(String::new)).await;
+        std::fs::rename(world.path(folder), world.path("away")).unwrap();
+        std::fs::create_dir_all(world.path(folder)).unwrap();
+        sleep(Duration::from_millis(500)).await;
+        if folder == "repository" {
+            std::fs::rename(world.path(folder), world.path("stray")).unwrap();
+            std::fs::rename(world.path("away"), world.path(folder)).unwrap();
+        }
+        let _follower = world.follow(&volumes, None);
+        world.reach(&volumes, now_ms()).await;
+    }
+}
+
+#[tokio::test]
 async fn a_half_reverted_source_is_not_shipped() {
     let (world, volumes, _) = started(1).await;
     let _processes = (world.ship(50, NEVER, NEVER), world.follow(&volumes, None));

@@ -89,8 +89,10 @@ impl Follower {
                 self.log.set(&format!("rewound to {}; to serve that state, run `{promote}`", rfc3339(instant_ms)));
                 return Ok(());
             }
-            if let Some(problem) = status.problem.as_ref().filter(|problem| problem.cause == Cause::TooEarly) {
-                bail!("{}; choose a later time, or follow again without --to", problem.message);
+            if let (Some(problem), Some(_)) = (&status.problem, status.until_ms)
+                && matches!(problem.cause, Cause::TooEarly | Cause::NoBackup | Cause::Damaged)
+            {
+                bail!("{}; choose another time, or follow again without --to", problem.message);
             }
             self.log.set(&describe(&status));
         }

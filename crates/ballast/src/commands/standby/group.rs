@@ -5,13 +5,13 @@ use std::time::{Duration, Instant};
 use anyhow::{anyhow, bail, ensure};
 use ballast_local::datadir::DataDir;
 use ballast_local::names::VolumeName;
-use ballast_local::protocol::{detailed_status, placements};
+use ballast_local::protocol::{detailed_status, placements, set_standby_stage};
 use ballast_local::standby::{Placement, Stage};
 use ballast_standby::rfc3339;
 use serde_json::json;
 
 use crate::commands::access::Access;
-use crate::commands::continuous::share;
+use crate::commands::continuous::{connect, share};
 use crate::output::Format;
 
 /// The lock that `follow` holds on each volume.
@@ -32,7 +32,22 @@ pub(super) async fn all(dir: &DataDir) -> anyhow::Result<Vec<Vec<Placement>>> {
     Ok(groups)
 }
 
+/// Makes the supervisor know a standby again after its data directory has lost the records. The pools still do.
+async fn recover(dir: &DataDir, name: &VolumeName) -> anyhow::Result<()> {
+    let mut volumes = placements(dir, None).await?;
+    let Some(served) = volumes.iter().find(|volume| volume.name == *name && !volume.is_restoring) else {
+        return Ok(());
+    };
+    let group = ballast_standby::status(&connect(dir, std::slice::from_ref(served))).await?.group;
+    volumes.retain(|volume| group.contains(&volume.id));
+    if !volumes.is_empty() {
+        set_standby_stage(dir, &volumes, Stage::Following).await?;
+    }
+    Ok(())
+}
+
 pub(super) async fn find(dir: &DataDir, name: &VolumeName) -> anyhow::Result<Vec<Placement>> {
+    recover(dir, name).await?;
     let found = all(dir).await?.into_iter().find(|group| group.iter().any(|volume| volume.name == *name));
     found.ok_or_else(|| anyhow!("there is no standby volume {name}; see `ballast standby status`"))
 }
