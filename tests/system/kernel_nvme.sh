@@ -107,7 +107,7 @@ check_data() {
 files() { # seed option...
   local seed=$1
   shift
-  fio --name=check --directory=/run/mnt --randseed="$seed" --thread --rw=randwrite --bsrange=4k-256k --size=16m --ioengine=libaio \
+  fio --name=check --filename=/run/mnt/data --randseed="$seed" --thread --rw=randwrite --bsrange=4k-256k --size=16m --ioengine=libaio \
     --iodepth=8 --direct=1 --verify=crc32c --verify_fatal=1 --verify_state_save=0 --eta=never --output=/run/fio.log "$@"
 }
 
@@ -128,7 +128,7 @@ load() {
 
 has_written() {
   [ ! -s /run/verdict ] || { cat /run/load.log /run/fio.log; fail "the load has ended"; }
-  dd if=/run/mnt/check.0.0 bs=1M count=1 iflag=direct status=none | tr -d '\0' | grep -q .
+  dd if=/run/mnt/data bs=1M count=1 iflag=direct status=none | tr -d '\0' | grep -q .
 }
 
 start_load() {
