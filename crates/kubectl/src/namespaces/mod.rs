@@ -21,7 +21,7 @@ use k8s_openapi::api::core::v1::{Namespace, PersistentVolumeClaim};
 use k8s_openapi::api::storage::v1::StorageClass;
 use kube::api::ObjectMeta;
 use kube::{Client, ResourceExt as _};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, sleep_until};
 
 pub use self::args::RestoreNamespace;
 use self::backups::Backups;
@@ -40,6 +40,8 @@ const CONCURRENT_LISTINGS: usize = 8;
 const POLL: Duration = Duration::from_secs(3);
 /// A download is reported in steps of this many percent.
 const PROGRESS_STEP: i64 = 10;
+/// The operator renews a location's status every minute.
+const LOCATION_REFRESH: Duration = Duration::from_secs(70);
 
 impl RestoreNamespace {
     /// Connects with the kubeconfig, and restores the namespaces. `progress` gets the plan and each line of progress.
@@ -49,11 +51,25 @@ impl RestoreNamespace {
 
     /// Like [`Self::run`], through an existing client.
     pub async fn run_with(&self, client: Client, options: &Options, progress: &dyn Fn(&str)) -> Result<Output, Error> {
+        if options
+            .namespace
+            .as_ref()
+            .is_some_and(|chosen| self.all || self.namespaces.iter().any(|name| name != chosen))
+        {
+            return Err(Error::Restore(String::from(
+                "-n does not apply: name the namespaces as arguments; each is restored under its own name",
+            )));
+        }
         let run = Run { cluster: Cluster::new(client, options), args: self, progress };
-        let mut report = Box::pin(run.plan(options.ballast_namespace.as_deref())).await?;
+        let backups = Backups::new(&run.cluster, self, options.ballast_namespace.as_deref(), progress);
+        let mut report = Box::pin(run.plan(&backups)).await?;
+        let listed = Instant::now();
         let mut failure = run.check_classes(&mut report).await?;
         if failure.is_none() && !self.dry_run && report.count(State::Planned) + report.count(State::Restoring) > 0 {
             failure = Box::pin(run.execute(&mut report)).await?;
+        }
+        if self.all && failure.is_none() && report.failure().is_none() {
+            Box::pin(run.check_namespaces(&backups, listed, &mut report)).await;
         }
         let text = if options.output == Format::Json { json(&report.json())? } else { report.table() };
         Ok(Output { text, remarks: report.remarks(), failure: failure.or_else(|| report.failure()) })
@@ -75,12 +91,11 @@ impl Run<'_> {
         (self.progress)(&escape(line));
     }
 
-    async fn plan(&self, ballast_namespace: Option<&str>) -> Result<Report, Error> {
+    async fn plan(&self, backups: &Backups<'_>) -> Result<Report, Error> {
         self.say(&format!("Listing the backups in location {}", self.args.location));
-        let backups = Backups::new(&self.cluster, &self.args.location, ballast_namespace);
         let namespaces = if self.args.all { backups.namespaces().await? } else { self.args.namespaces.clone() };
         let namespaces = BTreeSet::from_iter(namespaces);
-        let plans = namespaces.iter().map(|namespace| self.plan_namespace(&backups, namespace));
+        let plans = namespaces.iter().map(|namespace| self.plan_namespace(backups, namespace));
         let plans: Vec<Result<Plan, Error>> = stream::iter(plans).buffered(CONCURRENT_LISTINGS).collect().await;
         let mut report = Report::default();
         for (namespace, plan) in namespaces.iter().zip(plans) {
@@ -111,6 +126,26 @@ impl Run<'_> {
             existing.claims = self.cluster.list(&claims, "", stays).await?;
         }
         Ok(Plan::new(self.args, namespace, listing, &existing))
+    }
+
+    /// Reports the namespaces that `--all` has missed because the location's status was old. The listings, which
+    /// ended at `listed`, have also renewed the operator's cache of a location on a PVC.
+    async fn check_namespaces(&self, backups: &Backups<'_>, listed: Instant, report: &mut Report) {
+        if !self.args.dry_run && !self.args.no_wait && listed.elapsed() < LOCATION_REFRESH {
+            self.say("Waiting for the location's next status, to check that no namespace was missed");
+            sleep_until(listed + LOCATION_REFRESH).await;
+        }
+        match backups.namespaces().await {
+            Ok(mut missed) => {
+                missed.retain(|name| !report.plans.iter().any(|plan| plan.namespace == *name));
+                for name in missed {
+                    report
+                        .problems
+                        .push(format!("namespace {name}: its backups were listed late; repeat this command"));
+                }
+            }
+            Err(error) => report.warnings.push(format!("a namespace may have been missed: {error}")),
+        }
     }
 
     /// Returns a failure if a planned PVC has no usable class.
@@ -194,7 +229,10 @@ impl Run<'_> {
             let members = group.filter(|other| other.state == State::Planned).map(|other| &other.backup);
             return requests.follow(&item.request, replaces, &Vec::from_iter(members)).await;
         }
-        let members = group.map(|other| &other.backup).filter(|other| other.snapshot_time == item.backup.snapshot_time);
+        // A skipped PVC may be lost months later, and must then get its latest backup.
+        let requested = group.filter(|other| !other.request.is_empty());
+        let members =
+            requested.map(|other| &other.backup).filter(|other| other.snapshot_time == item.backup.snapshot_time);
         requests.restore(&item.request, replaces, &item.backup, &Vec::from_iter(members)).await
     }
 

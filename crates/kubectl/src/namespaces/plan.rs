@@ -32,7 +32,7 @@ impl Item {
     }
 
     pub(super) fn update(&mut self, request: &Request) {
-        self.state = request.state;
+        self.state = if request.has_stopped { State::Failed } else { request.state };
         self.percent = request.percent;
         self.message.clone_from(&request.message);
         self.request.clone_from(&request.name);
@@ -113,6 +113,11 @@ impl Plan {
                  instant than the others"
             ));
         }
+        let skipped = self.count(State::Skipped);
+        if skipped > 0 {
+            let all = self.items.len();
+            warnings.push(format!("namespace {namespace}: {skipped} of {all} PVCs exist already, and get no data"));
+        }
         if !args.follow && self.items.iter().any(|item| item.state == State::Planned && item.backup.continuous) {
             warnings.push(format!(
                 "continuous backups of namespace {namespace} have newer data than a restore gives; to get it, use \
@@ -150,6 +155,11 @@ fn decide(args: &RestoreNamespace, latest: &LatestBackup, existing: &Existing, r
             item.fail(format!("{kind} {} has another class; delete it, and repeat this command", own.name));
         } else if own.state == State::Standby && !existing.has_claim_of(own) {
             item.fail(format!("{kind} {} has lost this PVC", own.name));
+        } else if own.state == State::Restored && args.follow {
+            item.state = State::Skipped;
+            item.message = String::from("the PVC was promoted, and follows no backups");
+        } else if own.state == State::Restored {
+            item.message = String::from("an earlier run restored it; this run has not changed it");
         }
     } else if let Some(claim) = existing.claims.iter().find(|claim| claim.metadata.name.as_deref() == Some(name)) {
         if claim.annotations().contains_key(RESTORING) {

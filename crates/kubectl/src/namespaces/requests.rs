@@ -16,6 +16,8 @@ use crate::mover::cluster::{Cluster, Object};
 const OWN: &str = "openebs.io/restore-namespace";
 /// Annotation on a VolumeRestore: the backups that were chosen for its PVC's group, as JSON.
 const CHOSEN: &str = "openebs.io/chosen-backups";
+/// The values of `status.reason` with which a standby never advances again.
+const STOPPED: [&str; 2] = ["SourceReplaced", "ClaimLost"];
 
 /// The state of one PVC.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
@@ -41,6 +43,8 @@ pub(super) struct Request {
     pub(super) class: Option<String>,
     pub(super) chosen: Vec<LatestBackup>,
     pub(super) state: State,
+    /// Whether it is a standby that keeps its data, but no longer follows.
+    pub(super) has_stopped: bool,
     pub(super) instant: Option<String>,
     pub(super) percent: i64,
     pub(super) message: String,
@@ -84,6 +88,7 @@ impl Requests<'_> {
             class: restore.spec.storage_class_name.clone(),
             instant: chosen.first().map(|backup| backup.snapshot_time.clone()),
             chosen,
+            has_stopped: false,
             state: match status.phase.as_str() {
                 COMPLETED => State::Restored,
                 FAILED => State::Failed,
@@ -109,6 +114,7 @@ impl Requests<'_> {
                 claim_uid: created.map(|created| created.uid.clone()).unwrap_or_default(),
                 class: claim.storage_class_name.clone(),
                 chosen: Vec::new(),
+                has_stopped: STOPPED.contains(&status.reason.as_str()),
                 state: match status.phase {
                     Phase::Pending => State::Restoring,
                     Phase::Promoted => State::Restored,

@@ -2,12 +2,15 @@
 
 use ballast_api::k8s::revert::{COMPLETED, FAILED};
 use ballast_api::k8s::standby::{Phase, VolumeStandby, VolumeStandbyStatus};
+use jiff::Timestamp;
 use serde_json::{Value, json};
 
 /// Annotation on a VolumeStandby: the value of `promote --to` as the user wrote it.
 pub(super) const TYPED_TIME: &str = "openebs.io/promote-request";
 /// The values of `status.reason` with which a rewind never finishes.
-const UNREACHABLE_TIME: [&str; 2] = ["InvalidTime", "TooEarly"];
+const UNREACHABLE_TIME: [&str; 2] = [INVALID_TIME, "TooEarly"];
+pub(super) const INVALID_TIME: &str = "InvalidTime";
+const CLAIM_LOST: &str = "ClaimLost";
 
 #[derive(Clone, Copy)]
 pub(super) enum Goal<'a> {
@@ -64,7 +67,7 @@ impl Goal<'_> {
         let status = standby.status.as_ref()?;
         match (status.phase, self) {
             (Phase::Failed, _) => Some(Verdict::Failed(format!("it has failed: {}", status.message))),
-            (Phase::Promoted, Self::Promote) => Some(Verdict::Reached),
+            (Phase::Promoted, Self::Promote) => Some(promoted(standby, status)),
             (Phase::Promoting, Self::Promote) => Some(waiting("Promoting", &status.message)),
             (Phase::Promoting | Phase::Promoted, _) => Some(Verdict::Failed(String::from("it is promoted already"))),
             _ => None,
@@ -92,6 +95,18 @@ impl Goal<'_> {
             (Self::Rewind { .. }, Phase::Rewound, _) | (Self::Resume, Phase::Following, _) => Verdict::Reached,
             (_, phase, _) => waiting(&format!("{phase:?}"), &status.message),
         }
+    }
+}
+
+fn promoted(standby: &VolumeStandby, status: &VolumeStandbyStatus) -> Verdict {
+    let parse = |text: Option<&str>| text?.parse::<Timestamp>().ok();
+    match (parse(status.instant.as_deref()), parse(standby.spec.time.as_deref())) {
+        // The operator ignores a time that is set after the promotion has begun.
+        (Some(instant), Some(time)) if instant.as_second() > time.as_second() => {
+            Verdict::Failed(format!("another request has promoted it at {instant}, which is after {time}"))
+        }
+        _ if status.reason == CLAIM_LOST => Verdict::Failed(status.message.clone()),
+        _ => Verdict::Reached,
     }
 }
 

@@ -8,7 +8,7 @@ mod view;
 use std::collections::BTreeMap;
 use std::slice;
 
-use ballast_api::k8s::revert::PENDING;
+use ballast_api::k8s::revert::{COMPLETED, PENDING};
 use ballast_api::k8s::standby::VolumeStandby;
 use ballast_input::time;
 use jiff::Timestamp;
@@ -179,6 +179,11 @@ impl Run<'_> {
         let suffix = suffix
             .or_else(|| selected.first().and_then(unfinished_drill))
             .unwrap_or_else(|| Timestamp::now().strftime("drill-%Y%m%d-%H%M%S").to_string());
+        let latest = selected.first().and_then(|standby| standby.status.as_ref()?.drill.as_ref());
+        if latest.is_some_and(|drill| drill.name == suffix && drill.phase == COMPLETED) {
+            self.say(&format!("Warning: drill {suffix} ran earlier; for new clones, choose another --suffix"));
+        }
+        let wanted = selected.first().map_or(0, |standby| standby.spec.claims.len());
         let mut reached = self.pursue(selected, Goal::Drill(&suffix), wait).await?;
         let Some(drill) = reached.pop().and_then(|standby| standby.status?.drill) else {
             return Err(Error::Standby(self.failures.concat()));
@@ -190,6 +195,10 @@ impl Run<'_> {
         let api = self.cluster.within::<PersistentVolumeClaim>(&self.namespace);
         if self.cluster.list(&api, "", is_clone).await?.len() < drill.claims.len() {
             return Err(Error::Standby(format!("the PVCs of drill {suffix} were deleted; choose another --suffix")));
+        }
+        if drill.claims.len() < wanted {
+            let cloned = drill.claims.len();
+            self.failures.push(format!("only {cloned} of {wanted} PVCs were cloned; the standby has lost the others"));
         }
         let (instant, namespace) = (or_dash(drill.instant.as_deref()), &self.namespace);
         let text = [

@@ -2,16 +2,19 @@
 
 use ballast_api::k8s::standby::{Phase, VolumeStandby};
 use ballast_input::time;
+use jiff::Timestamp;
 use kube::ResourceExt as _;
 
 use super::args::Promote;
-use super::goal::{Goal, TYPED_TIME, current, has_begun_promotion};
+use super::goal::{Goal, INVALID_TIME, TYPED_TIME, current, has_begun_promotion};
 use super::{Run, view};
 use crate::error::Error;
 use crate::history::past;
 
 /// A smaller lag suggests that the source is still running.
 const LIVE_SECONDS: u64 = 60;
+/// For this long, the same relative `--to` counts as a repeat of the command.
+const REPEAT_SECONDS: u64 = 3600;
 
 /// Returns the standbys that are promoted.
 pub(super) async fn run(
@@ -27,7 +30,7 @@ pub(super) async fn run(
     let time = typed.map(|typed| resolve(typed, &selected)).transpose()?;
     let (mut requested, mut new) = (Vec::new(), Vec::new());
     for standby in selected {
-        if standby.spec.promote || has_begun_promotion(&standby) {
+        if is_requested(&standby) {
             if typed.is_none_or(|typed| standby.spec.time == time || was_typed(&standby, typed)) {
                 requested.push(standby);
             } else {
@@ -66,28 +69,54 @@ pub(super) async fn run(
     run.pursue(requested, Goal::Promote, args.wait).await
 }
 
+fn is_requested(standby: &VolumeStandby) -> bool {
+    standby.spec.promote || has_begun_promotion(standby)
+}
+
 fn was_typed(standby: &VolumeStandby, typed: &str) -> bool {
     standby.annotations().get(TYPED_TIME).is_some_and(|earlier| earlier == typed)
 }
 
 /// A repeated command keeps its time. A relative one would otherwise move, perhaps past the mistake.
+/// If it may as well be a new command, the user must choose, because the earlier time discards more data.
 fn resolve(typed: &str, selected: &[VolumeStandby]) -> Result<String, Error> {
-    let second = past(typed).map_err(|error| Error::Standby(format!("--to: {error}")))?;
-    let unfinished = selected.iter().filter(|standby| !matches!(standby.phase(), Phase::Promoted | Phase::Failed));
-    let earlier = unfinished
-        .filter(|standby| was_typed(standby, typed))
-        .find_map(|standby| past(standby.spec.time.as_deref()?).ok());
-    Ok(time::format(earlier.map_or(second, |earlier| earlier.min(second))))
+    let now = u64::try_from(Timestamp::now().as_second()).unwrap_or_default();
+    let second = time::past(typed, now).map_err(|error| Error::Standby(format!("--to: {error}")))?;
+    let is_absolute = time::past(typed, now + 1).is_ok_and(|later| later == second);
+    let open: Vec<&VolumeStandby> =
+        selected.iter().filter(|standby| !is_requested(standby) && obstacle(standby, true).is_none()).collect();
+    let earlier = match selected.iter().find_map(|standby| earlier_time(standby, typed)) {
+        Some(earlier) if !is_absolute && !open.is_empty() && earlier != second => earlier,
+        _ => return Ok(time::format(second)),
+    };
+    let is_recent = second.checked_sub(earlier).is_some_and(|age| age <= REPEAT_SECONDS);
+    if is_recent && open.iter().all(|standby| earlier_time(standby, typed) == Some(earlier)) {
+        return Ok(time::format(earlier));
+    }
+    Err(Error::Standby(format!(
+        "'{typed}' meant {} in an earlier command, and now means {}; pass one of these times to --to",
+        time::format(earlier),
+        time::format(second)
+    )))
+}
+
+/// The time that an earlier command with the same `--to` has set.
+fn earlier_time(standby: &VolumeStandby, typed: &str) -> Option<u64> {
+    if was_typed(standby, typed) { past(standby.spec.time.as_deref()?).ok() } else { None }
 }
 
 /// Such a standby would be promoted at some later time, to an instant that the user has not seen.
 fn obstacle(standby: &VolumeStandby, will_rewind: bool) -> Option<&'static str> {
-    let is_rewound = current(standby).is_some_and(|status| status.phase == Phase::Rewound);
+    let is_rewound =
+        current(standby).is_some_and(|status| status.phase == Phase::Rewound && status.reason != INVALID_TIME);
     match standby.phase() {
         Phase::Failed => Some("it has failed"),
         Phase::Pending => Some("it holds no whole backup yet"),
         _ if !will_rewind && standby.spec.time.is_some() && !is_rewound => {
             Some("its rewind has not finished; wait for it, or use rewind --resume")
+        }
+        Phase::Rewound | Phase::Rewinding if !will_rewind && standby.spec.time.is_none() => {
+            Some("it was resumed, and does not show its newest instant yet; try again")
         }
         _ => None,
     }

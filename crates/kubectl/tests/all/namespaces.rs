@@ -1,5 +1,6 @@
 //! `restore-namespace`, with the test in the place of the operator.
 
+use std::cell::Cell;
 use std::time::Duration;
 
 use ballast_api::k8s::backup::extended::VolumeRestore;
@@ -28,6 +29,8 @@ struct Site {
     backups: Vec<Value>,
     /// The PVC whose restore fails.
     broken: &'static str,
+    /// The phase of every VolumeBackupSource.
+    phase: Cell<&'static str>,
 }
 
 fn backup(name: &str, group: &str, day: u32) -> Value {
@@ -49,7 +52,7 @@ impl Site {
             "status": {"phase": "Available", "backedUpNamespaces": ["../x", "new", "shop"]},
         });
         cluster.put(BALLAST, "VolumeBackupLocation", "storage/s3", location).await;
-        Self { cluster, backups, broken: "" }
+        Self { cluster, backups, broken: "", phase: Cell::new("Available") }
     }
 
     /// Creates a PVC, and returns its uid.
@@ -65,7 +68,7 @@ impl Site {
         for mut source in sim.list::<VolumeBackupSource>() {
             let namespace = source.spec.source_namespace.clone().or(source.namespace()).expect("a namespace");
             let claims = if namespace == "other" { Vec::new() } else { self.backups.clone() };
-            source.status = from_value(json!({"phase": "Available", "claims": claims})).ok();
+            source.status = from_value(json!({"phase": self.phase.get(), "claims": claims})).ok();
             sim.insert(&source).expect("it is valid");
         }
         for mut restore in sim.list::<VolumeRestore>().into_iter().filter(|one| one.status.is_none()) {
@@ -137,7 +140,7 @@ async fn a_tenant_restores_200_claims_with_one_request_each() {
 
 #[tokio::test(start_paused = true)]
 async fn existing_claims_are_skipped_and_restoring_nothing_fails() {
-    let site = Site::new(group(1)).await;
+    let mut site = Site::new(group(1)).await;
     assert_has(&site.failure("other unlisted").await, &["other: it has no backups", "unlisted: spec.namespaces"]);
     site.claim("shop", "db");
     site.claim("shop", "log");
@@ -145,8 +148,14 @@ async fn existing_claims_are_skipped_and_restoring_nothing_fails() {
     site.cluster.sim.delete::<PersistentVolumeClaim>("shop", "log");
     let output = site.run("shop").await;
     assert_eq!(output.failure, None);
-    assert_has(&output.remarks, &["shop/db is split"]);
+    assert_has(&output.remarks, &["shop/db is split", "1 of 2 PVCs exist already"]);
     assert_eq!(site.restored(), ["log.1"]);
+
+    // That run has chosen no backup for the skipped PVC.
+    site.backups = group(2);
+    site.cluster.sim.delete::<PersistentVolumeClaim>("shop", "db");
+    assert_has(&site.run("shop").await.text, &["an earlier run restored it"]);
+    assert_eq!(site.restored(), ["db.2", "log.1"]);
 }
 
 #[tokio::test(start_paused = true)]
@@ -181,5 +190,47 @@ async fn following_creates_one_standby_per_group_despite_a_claim_without_a_usabl
         let standbys = site.cluster.sim.list::<VolumeStandby>();
         let shapes = Vec::from_iter(standbys.iter().map(|one| (one.name_any().len(), one.spec.claims.len())));
         assert_eq!(shapes, [("db".len(), 2), (53, 1), (53, 1)]);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_stopped_or_promoted_standby_does_not_count_as_following() {
+    let site = Site::new(group(1)).await;
+    assert_eq!(site.run("shop --follow").await.failure, None);
+    for (phase, reason, expected) in [("Following", "SourceReplaced", "2 of 2 PVCs"), ("Promoted", "", "was promoted")]
+    {
+        let status = json!({"status": {"phase": phase, "reason": reason}});
+        site.cluster.put(BALLAST, "VolumeStandby", "shop/db", status).await;
+        assert_has(&site.failure("shop --follow").await, &[expected]);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_slow_listing_is_awaited_and_a_namespace_that_is_listed_late_is_reported() {
+    let site = Site::new(group(1)).await;
+    let change = |body: Value| site.cluster.put(BALLAST, "VolumeBackupLocation", "storage/s3", body);
+    change(json!({"spec": {"url": "pvc://backups"}, "status": {"phase": "Unavailable"}})).await;
+    site.phase.set("Unavailable");
+    assert_has(&site.failure("shop --timeout 5s").await, &["cannot list"]);
+    let operator = async {
+        sleep(Duration::from_secs(5)).await;
+        change(json!({"status": {"phase": "Available", "backedUpNamespaces": ["shop"]}})).await;
+        sleep(Duration::from_secs(50)).await;
+        site.phase.set("Available");
+        sleep(Duration::from_secs(60)).await;
+        change(json!({"status": {"backedUpNamespaces": ["new", "shop"]}})).await;
+    };
+    let (failure, ()) = tokio::join!(site.failure("--all"), operator);
+    assert_has(&failure, &["namespace new: its backups were listed late"]);
+    assert_eq!(site.restored(), ["db.1", "log.1"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_namespace_flag_that_would_be_ignored_is_refused() {
+    let site = Site::new(group(1)).await;
+    for selection in ["--all", "shop"] {
+        let Line { options, command } = Line::parse_from(["test", "--location", "s3", "-n", "other", selection]);
+        let result = command.run_with(site.cluster.sim.client("plugin"), &options, &|_: &str| {}).await;
+        assert_has(&result.unwrap_err().to_string(), &["-n does not apply"]);
     }
 }

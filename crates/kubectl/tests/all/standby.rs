@@ -6,7 +6,7 @@ use std::time::Duration;
 use ballast_api::k8s::standby::{Phase, VolumeStandby};
 use ballast_kubectl::{Options, Standby};
 use clap::Parser;
-use serde_json::{from_value, json};
+use serde_json::{Value, from_value, json};
 use tokio::time::sleep;
 
 use crate::cluster::{BALLAST, Cluster, ago, assert_has};
@@ -41,6 +41,17 @@ impl Site {
 
     fn standby(&self, namespace: &str) -> VolumeStandby {
         self.0.sim.get(namespace, "db").expect("it exists")
+    }
+
+    /// Replaces fields of the spec and the status.
+    fn patch(&self, namespace: &str, patch: Value) {
+        let mut standby = json!(self.standby(namespace));
+        for part in ["spec", "status"] {
+            for (field, value) in patch[part].as_object().into_iter().flatten() {
+                standby[part][field] = value.clone();
+            }
+        }
+        self.0.sim.insert::<VolumeStandby>(&from_value(standby).expect("a standby")).expect("it is valid");
     }
 
     fn tick(&self) {
@@ -107,14 +118,22 @@ async fn a_promotion_to_a_time_waits_for_its_own_rewind_and_keeps_that_time() {
     let site = Site::new().await;
     assert_has(&site.run("rewind db --to 1m_ago").await.unwrap(), &["Rewound", REACHED]);
     assert_has(&site.run("promote db --to @1000 --yes").await.unwrap_err(), &["choose another time"]);
+    assert_has(&site.run("promote db --yes").await.unwrap_err(), &["its rewind has not finished"]);
     assert!(!site.standby("shop").spec.promote);
     assert_has(&site.run("rewind db --resume").await.unwrap(), &["Following"]);
     assert_has(&site.run("promote db --to 5m_ago").await.unwrap_err(), &[REACHED, "stay rewound"]);
-    // As if that command had run long ago.
-    let time = Some(String::from("2021-01-01T00:00:00Z"));
-    site.0.sim.edit("shop", "db", |standby: &mut VolumeStandby| standby.spec.time.clone_from(&time)).unwrap();
+    // As if that command had run long ago, and then ten minutes ago.
+    site.patch("shop", json!({"spec": {"time": "2021-01-01T00:00:00Z"}}));
+    assert_has(&site.run("promote db --to 5m_ago --yes").await.unwrap_err(), &["meant 2021-01-01T00:00:00Z"]);
+    let time = Some(format!("{}Z", &ago(900)[..19]));
+    site.patch("shop", json!({"spec": {"time": time}}));
+    // Another standby gets neither that time nor, once the first is promoted, a later one.
+    site.patch("other", json!({"status": {"phase": "Following"}}));
+    assert_has(&site.run("promote --all -A --to 5m_ago --yes").await.unwrap_err(), &["pass one of these"]);
     assert_has(&site.run("promote db --to 5m_ago --yes").await.unwrap(), &["Promoted", REACHED]);
     assert_eq!(site.standby("shop").spec.time, time);
+    assert_has(&site.run("promote --all -A --to 5m_ago --yes").await.unwrap_err(), &["pass one of these"]);
+    assert_eq!(site.standby("other").spec.time, None);
 }
 
 #[tokio::test(start_paused = true)]
@@ -124,4 +143,18 @@ async fn a_drill_succeeds_only_if_its_clones_exist() {
     assert_has(&site.run("drill db --suffix test --timeout 1s").await.unwrap_err(), &["timed out"]);
     assert_has(&site.run("drill db").await.unwrap(), &["`kubectl delete pvc db-test -n shop`"]);
     assert_has(&site.run("drill db --suffix gone").await.unwrap_err(), &["choose another --suffix"]);
+    site.patch("shop", json!({"status": {"drill": {"name": "gone", "phase": "Completed", "claims": []}}}));
+    assert_has(&site.run("drill db --suffix gone").await.unwrap_err(), &["ran earlier", "only 0 of 1 PVCs"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_promotion_fails_with_a_stale_instant_a_lost_claim_or_another_time() {
+    let site = Site::new().await;
+    site.patch("shop", json!({"status": {"phase": "Rewound"}}));
+    assert_has(&site.run("promote db --yes").await.unwrap_err(), &["it was resumed"]);
+    assert!(!site.standby("shop").spec.promote);
+    site.patch("shop", json!({"status": {"phase": "Promoted", "reason": "ClaimLost", "message": "without PVC log"}}));
+    assert_has(&site.run("promote db --yes").await.unwrap_err(), &["without PVC log"]);
+    site.patch("shop", json!({"spec": {"time": "2021-01-01T00:00:00Z"}, "status": {"reason": ""}}));
+    assert_has(&site.run("promote db --to 2021-01-01T00:00:00Z").await.unwrap_err(), &["which is after 2021"]);
 }
