@@ -22,7 +22,7 @@ if [ -d "$qemu" ]; then
   export QEMU_MODULE_DIR PATH=$qemu/bin:$PATH
 fi
 
-for tool in grpcurl jq qemu-img qemu-io; do
+for tool in jq qemu-img qemu-io; do
   if ! command -v $tool >/dev/null; then
     echo "test $PAGE ... SKIPPED: $tool is not installed (scripts/install-tools.sh)"
     echo "test result: ok. 0 passed; 0 failed; 1 ignored"
@@ -32,6 +32,8 @@ done
 
 address=127.$((RANDOM % 200 + 20)).$((RANDOM % 250 + 1)).1
 blocks=$(awk '/^```$/ { code = 0 } code; /^```sh$/ { code = 1 }' $PAGE)
+# Repeats the creation, with and without its volume file. Neither may result in another volume.
+blocks=$(sed '/^ballast volume create /s/.*/&; &; mv volumes.json first; &; cmp first volumes.json/' <<<"$blocks")
 # The trap stops the servers if a command fails. On a timeout, `timeout` signals the whole process group.
 script="trap 'kill -9 \$(jobs -p) 2>/dev/null || true' EXIT
 ${blocks//127.0.0.1/$address}"

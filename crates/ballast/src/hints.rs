@@ -141,12 +141,26 @@ struct Volume {
 
 /// Loads a pool's peers at startup. The list is empty without a valid file.
 pub(crate) fn peers(path: Option<&Path>) -> Vec<(PoolId, Endpoint)> {
-    load_and_log(path, |path| {
-        let Some(file) = read::<PeersFile>(path)? else { return Ok(None) };
-        let peers = file.peers.iter().map(|peer| Ok((peer.pool, endpoint(path, peer)?)));
-        peers.collect::<Result<_, _>>().map(Some)
-    })
-    .unwrap_or_default()
+    load_and_log(path, read_peers).unwrap_or_default()
+}
+
+/// Loads the peers for a command that cannot work without them.
+pub(crate) fn required_peers(path: &Path) -> anyhow::Result<Vec<(PoolId, Endpoint)>> {
+    read_peers(path)?.ok_or_else(|| anyhow::anyhow!("the peer file {} does not exist", path.display()))
+}
+
+fn read_peers(path: &Path) -> Result<Option<Vec<(PoolId, Endpoint)>>, HintError> {
+    let Some(file) = read::<PeersFile>(path)? else { return Ok(None) };
+    let peers = file.peers.iter().map(|peer| Ok((peer.pool, endpoint(path, peer)?)));
+    peers.collect::<Result<_, _>>().map(Some)
+}
+
+/// A file's volumes, and its JSON with the keys as they were written. A missing file has no volumes.
+pub(crate) fn volumes_to_edit(path: &Path) -> anyhow::Result<(Vec<TargetVolume>, Value)> {
+    match read_volumes(path)? {
+        Some(volumes) => Ok((volumes, json::parse(&text::read(path, MAX_BYTES)?)?)),
+        None => Ok((Vec::new(), serde_json::json!({"volumes": []}))),
+    }
 }
 
 /// Loads a target's volumes at startup; `None` without a valid file.

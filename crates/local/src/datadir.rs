@@ -5,6 +5,7 @@
 //! DIR/ballast.json             format of this directory; whether the first start was completed
 //! DIR/pools/pool-N/disk-M.img  the devices of pool N: all data and all metadata that matter
 //! DIR/pools/pool-N.new/        a pool being created; removed and recreated after an interruption
+//! DIR/pools/removed-UUID/      an empty pool being deleted; the next start finishes that
 //! DIR/registry/                sled cache of the pools' contents; may be deleted while stopped
 //! DIR/registry.reserve         space reserved for the registry, in case the disk fills
 //! DIR/backups/, DIR/restores/  see `backups`
@@ -21,6 +22,7 @@ use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 
+use ballast_api::PoolId;
 use rustix::fs::{FlockOperation, flock};
 use serde::{Deserialize, Serialize};
 
@@ -30,6 +32,8 @@ const MAX_SOCKET_PATH: usize = 107;
 const FORMAT: u32 = 1;
 /// A log longer than this is rotated.
 const LOG_LIMIT: u64 = 10 << 20;
+/// The pool's id follows, so that a directory which a user has set aside is not mistaken for a removed pool.
+const REMOVED_PREFIX: &str = "removed-";
 
 /// The data directory cannot be used.
 #[derive(Debug, thiserror::Error)]
@@ -310,6 +314,38 @@ impl DataDir {
         fs::rename(&new, pools.join(format!("pool-{number}"))).map_err(io_error("rename", &new))?;
         File::open(&pools).and_then(|dir| dir.sync_all()).map_err(io_error("sync", &pools))
     }
+
+    /// Everything in a pool's directory, also what is not a device.
+    pub(crate) fn pool_files(&self, name: &str) -> Result<Vec<PathBuf>, DataDirError> {
+        list(&self.pool(name))
+    }
+
+    /// Marks an empty pool's directory for deletion, and returns its new path.
+    pub(crate) fn detach_pool(&self, name: &str, id: PoolId) -> Result<PathBuf, DataDirError> {
+        let (pool, detached) = (self.pool(name), self.pools().join(format!("{REMOVED_PREFIX}{id}")));
+        fs::rename(&pool, &detached).map_err(io_error("rename", &pool))?;
+        Ok(detached)
+    }
+
+    /// Deletes a detached directory. Symbolic links are not followed.
+    pub(crate) fn purge_pool(&self, detached: &Path) -> io::Result<()> {
+        // The rename must be durable first, or a power loss could leave a pool without its devices.
+        File::open(self.pools())?.sync_all()?;
+        fs::remove_dir_all(detached)
+    }
+
+    /// Finishes interrupted removals. Files that cannot be deleted do not prevent a start.
+    pub(crate) fn purge_removed_pools(&self) -> Result<(), DataDirError> {
+        for entry in list(&self.pools())? {
+            let id = entry.file_name().and_then(|name| name.to_str()?.strip_prefix(REMOVED_PREFIX));
+            if id.is_some_and(|id| id.parse::<PoolId>().is_ok())
+                && let Err(error) = self.purge_pool(&entry)
+            {
+                tracing::warn!(directory = %entry.display(), %error, "cannot delete a removed pool");
+            }
+        }
+        Ok(())
+    }
 }
 
 /// The devices of a pool, by number.
@@ -402,6 +438,24 @@ mod tests {
         assert_eq!(pools.len(), 1);
         assert_eq!((pools[0].name.as_str(), pools[0].number, pools[0].bytes), ("pool-1", 1, 4));
         assert!(pools[0].devices[0].ends_with("pools/pool-1/disk-0.img"));
+    }
+
+    #[test]
+    fn an_interrupted_removal_is_finished_without_following_links() {
+        let (_temp, dir) = temp();
+        let kept = dir.pool("removed-by-hand");
+        fs::create_dir(&kept).unwrap();
+        fs::write(kept.join("disk-0.img"), b"1234").unwrap();
+        std::os::unix::fs::symlink(kept.join("disk-0.img"), dir.begin_pool(0).unwrap()).unwrap();
+        dir.finish_pool(0).unwrap();
+        std::os::unix::fs::symlink(&kept, dir.pool("pool-1")).unwrap();
+        for name in ["pool-0", "pool-1"] {
+            dir.detach_pool(name, PoolId::random()).unwrap();
+        }
+        assert_eq!(dir.scan_pools().unwrap(), []);
+        dir.purge_removed_pools().unwrap();
+        assert!(kept.join("disk-0.img").exists());
+        assert_eq!(list(&dir.pools()).unwrap(), [kept]);
     }
 
     #[test]

@@ -226,6 +226,8 @@ enum PrivateRequest {
     DiscardReplica { name: VolumeName, pool: String },
     CreateWithProtocol { name: VolumeName, bytes: u64, replicas: Option<usize>, protocol: Frontend },
     SetProtocol { name: VolumeName, protocol: Frontend },
+    CloneWithReplicas { volume: VolumeName, snapshot: String, name: VolumeName, replicas: usize },
+    RemovePool { pool: String },
 }
 
 /// `Created` and `Failed` have the same encoding as in [`Response`], which an older `ballast up` sends.
@@ -238,7 +240,16 @@ enum PrivateResponse {
     Discarded,
     Created { served: bool },
     ProtocolSet { served: bool },
+    PoolRemoval(PoolRemoval),
     Failed { message: String },
+}
+
+/// The result of [`remove_pool`].
+#[derive(Debug, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct PoolRemoval {
+    /// The volumes that still use the pool. It was removed if there are none.
+    pub blocked_by: Vec<String>,
 }
 
 /// An empty volume that is not served until [`finish_restore`].
@@ -307,6 +318,33 @@ pub async fn create_volume(
     };
     match response {
         PrivateResponse::Created { served } => Ok(served),
+        other => Err(other.into_error()),
+    }
+}
+
+/// Clones a snapshot, by default with its volume's replica count. Returns whether the target serves the clone already.
+pub async fn clone_volume(
+    dir: &DataDir,
+    volume: VolumeName,
+    snapshot: String,
+    name: VolumeName,
+    replicas: Option<usize>,
+) -> Result<bool, ProtocolError> {
+    let response: PrivateResponse = if let Some(replicas) = replicas {
+        exchange(dir, &PrivateRequest::CloneWithReplicas { volume, snapshot, name, replicas }, RESPONSE_TIMEOUT).await?
+    } else {
+        exchange(dir, &Request::Clone { volume, snapshot, name }, RESPONSE_TIMEOUT).await?
+    };
+    match response {
+        PrivateResponse::Created { served } => Ok(served),
+        other => Err(other.into_error()),
+    }
+}
+
+/// Stops a pool and deletes its files, if it is healthy and no volume uses it.
+pub async fn remove_pool(dir: &DataDir, pool: String) -> Result<PoolRemoval, ProtocolError> {
+    match exchange(dir, &PrivateRequest::RemovePool { pool }, RESPONSE_TIMEOUT).await? {
+        PrivateResponse::PoolRemoval(removal) => Ok(removal),
         other => Err(other.into_error()),
     }
 }
@@ -508,7 +546,7 @@ async fn handle(request: Request, cluster: &Cluster) -> Response {
             done.map_or_else(failed, |()| Response::SnapshotDone)
         }
         Request::Clone { volume, snapshot, name } => {
-            let created = cluster.clone_volume(&volume, &snapshot, name).await;
+            let created = cluster.clone_volume(&volume, &snapshot, name, None).await;
             created.map_or_else(failed, |served| Response::Created { served })
         }
         Request::RepairVolume { name } => {
@@ -554,6 +592,14 @@ async fn handle_private(request: PrivateRequest, cluster: &Cluster) -> PrivateRe
             let set = cluster.set_frontend(&name, protocol).await;
             Ok(set.map_or_else(PrivateResponse::failed, |served| PrivateResponse::ProtocolSet { served }))
         }
+        PrivateRequest::CloneWithReplicas { volume, snapshot, name, replicas } => {
+            let created = cluster.clone_volume(&volume, &snapshot, name, Some(replicas)).await;
+            created.map(|served| PrivateResponse::Created { served }).map_err(Into::into)
+        }
+        PrivateRequest::RemovePool { pool } => Ok(match cluster.remove_pool(&pool).await {
+            Ok(blocked_by) => PrivateResponse::PoolRemoval(PoolRemoval { blocked_by }),
+            Err(error) => PrivateResponse::failed(error),
+        }),
         PrivateRequest::FinishRestore { volume } => {
             cluster.finish_restore(volume).await.map(|served| PrivateResponse::Restored { served })
         }

@@ -7,6 +7,7 @@ mod delta;
 mod full;
 mod health;
 mod rebalance;
+mod removal;
 mod repair;
 mod salvage;
 mod support;
@@ -46,6 +47,7 @@ fn main() -> ExitCode {
         ("a_full_pool_accepts_overwrites", full::a_full_pool_accepts_overwrites),
         ("a_replaced_disk_gets_its_replica_back", repair::a_replaced_disk_gets_its_replica_back),
         ("a_replaced_replica_is_deleted_when_it_returns", repair::a_replaced_replica_is_deleted_when_it_returns),
+        ("a_removed_pool_hands_over_its_only_copies", removal::a_removed_pool_hands_over_its_only_copies),
         ("scale_and_drain_lose_no_write", repair::scale_and_drain_lose_no_write),
         ("a_corrupt_map_is_rebuilt_in_the_same_pool", repair::a_corrupt_map_is_rebuilt_in_the_same_pool),
         ("a_volume_is_salvaged_from_its_last_pool", salvage::a_volume_is_salvaged_from_its_last_pool),

@@ -10,6 +10,7 @@ use clap::{Args, Subcommand};
 use super::common::{DataDirArg, ReadArgs};
 use super::repository::{DeleteArgs, ListArgs, RepositoryArgs, VerifyArgs};
 use super::values;
+use crate::output::Format;
 
 #[derive(Debug, Args)]
 pub(crate) struct BackupArgs {
@@ -80,6 +81,9 @@ pub(crate) struct RestoreArgs {
     pub(crate) repository: RepositoryArgs,
     #[command(flatten)]
     pub(crate) dir: DataDirArg,
+    /// Output format
+    #[arg(long, short, value_enum, default_value = "table")]
+    pub(crate) output: Format,
 }
 
 #[derive(Debug, Args)]

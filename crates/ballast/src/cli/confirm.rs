@@ -14,6 +14,7 @@ type Rule = fn(&ArgMatches) -> Option<String>;
 fn rule(path: &str) -> Option<Rule> {
     let rule: Rule = match path {
         "ballast backup delete" => |args| Some(format!("Delete backup {}?", value(args, "names"))),
+        "ballast pool remove" => |args| Some(format!("Drain {} and delete its files?", value(args, "pool"))),
         "ballast standby promote" => promote_local,
         "ballast volume snapshot delete" => delete_snapshot,
         "ballast volume snapshot rollback" => rollback,
@@ -118,6 +119,7 @@ mod tests {
     fn only_commands_that_discard_data_ask() {
         for line in [
             "backup delete other db -r backups",
+            "pool remove db",
             "standby promote db --rewound",
             "volume snapshot delete db monday",
             "volume snapshot rollback db monday",

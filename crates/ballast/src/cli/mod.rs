@@ -130,6 +130,7 @@ mod tests {
         for line in [
             "ballast volume revert db --to @1000",
             "ballast volume stats --at unix:target.sock",
+            "ballast standby list",
             "ballast kubectl show volume db",
             "ballast kubectl history db --until @1000",
             "ballast kubectl import db --cancel",

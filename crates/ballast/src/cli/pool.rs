@@ -23,6 +23,9 @@ pub(crate) enum PoolCommand {
     Grow(PoolGrowArgs),
     /// Move all replicas to other pools and place no new ones in this pool
     Drain(PoolDrainArgs),
+    /// Drain a pool of the local cluster, then stop it and delete its files
+    #[command(visible_alias = "delete")]
+    Remove(PoolRemoveArgs),
     /// Create a pool; devices that contain data are refused
     Create(PoolCreateArgs),
     /// Check the devices of a stopped pool without modifying them
@@ -96,6 +99,14 @@ pub(crate) struct PoolDrainArgs {
     /// Cancel the drain, so that the pool accepts replicas again
     #[arg(long)]
     pub(crate) cancel: bool,
+    #[command(flatten)]
+    pub(crate) dir: DataDirArg,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct PoolRemoveArgs {
+    /// Pool name, for example pool-3
+    pub(crate) pool: String,
     #[command(flatten)]
     pub(crate) dir: DataDirArg,
 }

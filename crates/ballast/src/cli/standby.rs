@@ -16,6 +16,7 @@ pub(crate) enum StandbyCommand {
     /// Create or continue a standby, and apply new backups to it until interrupted
     Follow(Box<FollowArgs>),
     /// Show the instant that each standby holds, and its lag
+    #[command(visible_alias = "list")]
     Status(StatusArgs),
     /// Clone a standby's volumes for a test, while it goes on following
     Drill(DrillArgs),

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use ballast_api::Frontend;
-use ballast_local::names::VolumeName;
+use ballast_local::names::{NameError, VolumeName};
 use ballast_local::size::ByteSize;
 use clap::{Args, Subcommand};
 
@@ -89,6 +89,12 @@ pub(crate) struct VolumeCreateArgs {
     pub(crate) protocol: Option<Frontend>,
     #[command(flatten)]
     pub(crate) window: WindowArgs,
+    /// Use the standalone pools in this peer file instead of the local cluster
+    #[arg(long, value_name = "FILE", requires = "volumes", conflicts_with_all = ["rewind_window", "rewind_budget"])]
+    pub(crate) peers: Option<PathBuf>,
+    /// With --peers: add the volume to this file for `target serve`; a missing file is created
+    #[arg(long, value_name = "FILE", requires = "peers", conflicts_with_all = ["rewind_window", "rewind_budget"])]
+    pub(crate) volumes: Option<PathBuf>,
     #[command(flatten)]
     pub(crate) dir: DataDirArg,
     /// Output format
@@ -113,6 +119,9 @@ pub(crate) struct VolumeImportArgs {
     pub(crate) raw: bool,
     #[command(flatten)]
     pub(crate) dir: DataDirArg,
+    /// Output format
+    #[arg(long, short, value_enum, default_value = "table")]
+    pub(crate) output: Format,
 }
 
 #[derive(Debug, Args)]
@@ -209,11 +218,31 @@ pub(crate) struct SnapshotArgs {
 
 #[derive(Debug, Args)]
 pub(crate) struct SnapshotCreateArgs {
-    #[command(flatten)]
-    pub(crate) snapshot: SnapshotArgs,
+    /// Volume name; several names with commas between them are a group, and show one instant
+    #[arg(value_name = "VOLUME")]
+    pub(crate) volumes: VolumeList,
+    /// Snapshot name
+    pub(crate) name: String,
     /// Show this second of the rewind window instead of the present, such as '5 minutes ago'
     #[arg(long, value_name = "TIME", value_parser = revert::past)]
     pub(crate) at: Option<u64>,
+    #[command(flatten)]
+    pub(crate) dir: DataDirArg,
+    /// Output format
+    #[arg(long, short, value_enum, default_value = "table")]
+    pub(crate) output: Format,
+}
+
+/// `VOLUME[,VOLUME...]`
+#[derive(Clone, Debug)]
+pub(crate) struct VolumeList(pub(crate) Vec<VolumeName>);
+
+impl std::str::FromStr for VolumeList {
+    type Err = NameError;
+
+    fn from_str(text: &str) -> Result<Self, NameError> {
+        text.split(',').map(str::parse).collect::<Result<Vec<VolumeName>, NameError>>().map(Self)
+    }
 }
 
 #[derive(Debug, Args)]
@@ -225,6 +254,9 @@ pub(crate) struct SnapshotGroupArgs {
     pub(crate) volumes: Vec<VolumeName>,
     #[command(flatten)]
     pub(crate) dir: DataDirArg,
+    /// Output format
+    #[arg(long, short, value_enum, default_value = "table")]
+    pub(crate) output: Format,
 }
 
 #[derive(Debug, Args)]
@@ -252,6 +284,9 @@ pub(crate) struct VolumeCloneArgs {
     pub(crate) snapshot: String,
     /// Name of the new volume: 1 to 63 characters from a-z, 0-9 and '-'
     pub(crate) name: VolumeName,
+    /// Number of replicas; those beyond the source's are copied in the background [default: as the source]
+    #[arg(long, value_parser = clap::value_parser!(u8).range(1..=5))]
+    pub(crate) replicas: Option<u8>,
     #[command(flatten)]
     pub(crate) dir: DataDirArg,
     /// Output format

@@ -55,7 +55,7 @@ impl Access {
         }
     }
 
-    /// The result of `volume create` and `volume clone`.
+    /// The result of a command that creates a volume.
     pub(super) fn to_json(&self, targets_updated: bool) -> Value {
         let (name, served) = (self.name.as_str(), targets_updated && self.has_portal);
         json!({"name": name, "iqn": self.protocol.qualify(name), "protocol": self.protocol, "served": served})

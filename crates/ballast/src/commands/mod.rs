@@ -23,6 +23,7 @@ mod repair;
 mod rewind;
 mod salvage;
 mod snapshot;
+mod standalone;
 mod standby;
 mod stats;
 mod target_serve;
@@ -66,6 +67,7 @@ pub(crate) fn run(cli: Cli) -> anyhow::Result<()> {
         Command::Pool(PoolCommand::Scrub(args)) => small_runtime(read::scrub(args)),
         Command::Pool(PoolCommand::Grow(args)) => small_runtime(pool_grow::run(args)),
         Command::Pool(PoolCommand::Drain(args)) => small_runtime(repair::drain(args)),
+        Command::Pool(PoolCommand::Remove(args)) => within(args.dir.clone(), || small_runtime(repair::remove(args))),
         Command::Pool(PoolCommand::Export(args)) => small_runtime(pool_export::run(args)),
         Command::Pool(PoolCommand::Create(args)) => pool_create::run(&args),
         Command::Pool(PoolCommand::Inspect(args)) => pool_inspect::run(&args),

@@ -1,15 +1,15 @@
-//! `ballast volume repair`, `ballast volume scale` and `ballast pool drain`.
+//! `ballast volume repair`, `ballast volume scale`, `ballast pool drain` and `ballast pool remove`.
 
 use std::time::{Duration, Instant};
 
 use anyhow::bail;
 use ballast_local::datadir::DataDir;
 use ballast_local::names::VolumeName;
-use ballast_local::protocol::{Request, Response, ask};
+use ballast_local::protocol::{Request, Response, ask, remove_pool};
 use ballast_local::report::RepairProgress;
 
-use crate::cli::{DataDirArg, PoolDrainArgs, VolumeRepairArgs, VolumeScaleArgs};
-use crate::output::progress;
+use crate::cli::{DataDirArg, PoolDrainArgs, PoolRemoveArgs, VolumeRepairArgs, VolumeScaleArgs};
+use crate::output::{command, progress};
 
 const POLL: Duration = Duration::from_millis(300);
 /// An obstacle is reported after this long. Elections and reclaiming space usually take less.
@@ -25,12 +25,43 @@ pub(super) async fn scale(args: VolumeScaleArgs) -> anyhow::Result<()> {
 
 pub(super) async fn drain(args: PoolDrainArgs) -> anyhow::Result<()> {
     change(&args.dir, Request::DrainPool { pool: args.pool.clone(), draining: !args.cancel }).await?;
-    let outcome = match args.cancel {
-        true => "accepts replicas again",
-        false => "is drained; to remove it, stop `ballast up` and delete the pool's directory",
-    };
-    progress(&format!("{} {outcome}", args.pool));
+    if args.cancel {
+        progress(&format!("{} accepts replicas again", args.pool));
+    } else {
+        let remove = command(&DataDir::new(&args.dir.data_dir)?, &format!("pool remove {}", args.pool));
+        progress(&format!("{} is drained; to delete it, run `{remove}`", args.pool));
+    }
     Ok(())
+}
+
+pub(super) async fn remove(args: PoolRemoveArgs) -> anyhow::Result<()> {
+    let (dir, pool) = (DataDir::new(&args.dir.data_dir)?, args.pool);
+    // This comes first, so that a pool which is refused is not drained either.
+    if !remove_pool(&dir, pool.clone()).await?.blocked_by.is_empty() {
+        change(&args.dir, Request::DrainPool { pool: pool.clone(), draining: true }).await?;
+        remove_drained(&dir, &pool).await?;
+    }
+    progress(&format!("{pool} is removed; if you start with --pools, lower the count, or a new pool takes its place"));
+    Ok(())
+}
+
+/// Waits for the deletion of former replicas, which may outlast the drain.
+async fn remove_drained(dir: &DataDir, pool: &str) -> anyhow::Result<()> {
+    let deadline = Instant::now() + BLOCKED_TIMEOUT;
+    loop {
+        let volumes = remove_pool(dir, pool.to_owned()).await?.blocked_by;
+        if volumes.is_empty() {
+            return Ok(());
+        }
+        if Instant::now() >= deadline {
+            bail!(
+                "{pool} was kept, because its replicas of {} may still be needed; check `ballast status` and retry, \
+                 or end the drain with `ballast pool drain {pool} --cancel`",
+                volumes.join(", ")
+            );
+        }
+        tokio::time::sleep(POLL).await;
+    }
 }
 
 async fn change(dir: &DataDirArg, request: Request) -> anyhow::Result<()> {

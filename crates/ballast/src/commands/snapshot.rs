@@ -7,32 +7,22 @@ use ballast_input::time;
 use ballast_kubectl::text::escape;
 use ballast_local::datadir::DataDir;
 use ballast_local::names::VolumeName;
-use ballast_local::protocol::{Request, Response, ask, group_snapshot, snapshot_at};
+use ballast_local::protocol::{Request, Response, ask, clone_volume, group_snapshot, snapshot_at};
+use serde_json::json;
 
 use super::access::Access;
 use super::volume::NOT_SERVED;
 use crate::cli::{DataDirArg, SnapshotCommand, SnapshotCreateArgs, VolumeCloneArgs};
-use crate::output::{complete_error, progress, show, table};
+use crate::output::{Format, complete_error, progress, show, table};
 
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
 
 pub(super) async fn run(command: SnapshotCommand) -> anyhow::Result<()> {
     match command {
-        SnapshotCommand::Create(SnapshotCreateArgs { snapshot: args, at: Some(at) }) => {
-            let dir = DataDir::new(&args.dir.data_dir)?;
-            let created = snapshot_at(&dir, args.volume.clone(), args.name.clone(), at).await;
-            created.map_err(|error| complete_error(&dir, error.into()))?;
-            report(&format!("snapshot {} of volume {} created; it shows {}", args.name, args.volume, time::format(at)));
-        }
+        SnapshotCommand::Create(args) => create(args).await?,
         SnapshotCommand::Group(args) => {
             group_snapshot(&DataDir::new(&args.dir.data_dir)?, args.volumes.clone(), args.name.clone()).await?;
-            let volumes: Vec<&str> = args.volumes.iter().map(VolumeName::as_str).collect();
-            report(&format!("snapshot {} of volumes {} created", args.name, volumes.join(", ")));
-        }
-        SnapshotCommand::Create(SnapshotCreateArgs { snapshot: args, at: None }) => {
-            let request = Request::TakeSnapshot { volume: args.volume.clone(), name: args.name.clone() };
-            send(&args.dir, &request).await?;
-            report(&format!("snapshot {} of volume {} created", args.name, args.volume));
+            announce(&args.name, &args.volumes, None, args.output)?;
         }
         SnapshotCommand::Delete(args) => {
             let request = Request::DeleteSnapshot { volume: args.volume.clone(), name: args.name.clone() };
@@ -70,21 +60,40 @@ pub(super) async fn run(command: SnapshotCommand) -> anyhow::Result<()> {
     Ok(())
 }
 
+async fn create(args: SnapshotCreateArgs) -> anyhow::Result<()> {
+    let (dir, name) = (DataDir::new(&args.dir.data_dir)?, args.name.clone());
+    match (args.volumes.0.as_slice(), args.at) {
+        ([volume], None) => send(&args.dir, &Request::TakeSnapshot { volume: volume.clone(), name }).await?,
+        ([volume], Some(at)) => {
+            snapshot_at(&dir, volume.clone(), name, at).await.map_err(|error| complete_error(&dir, error.into()))?;
+        }
+        (volumes, None) => {
+            group_snapshot(&dir, volumes.to_vec(), name).await?;
+        }
+        (_, Some(_)) => bail!("--at takes one volume; run the command for each"),
+    }
+    announce(&args.name, &args.volumes.0, args.at, args.output)
+}
+
+fn announce(name: &str, volumes: &[VolumeName], at: Option<u64>, output: Format) -> anyhow::Result<()> {
+    let volumes: Vec<&str> = volumes.iter().map(VolumeName::as_str).collect();
+    let noun = if volumes.len() == 1 { "volume" } else { "volumes" };
+    let shows = at.map(|at| format!("; it shows {}", time::format(at))).unwrap_or_default();
+    output.message(&format!("snapshot {} of {noun} {} created{shows}", escape(name), volumes.join(", ")));
+    output.result(&json!({"name": name, "volumes": volumes, "at_s": at}))
+}
+
 pub(super) async fn clone(args: VolumeCloneArgs) -> anyhow::Result<()> {
     let dir = DataDir::new(&args.dir.data_dir)?;
     let (volume, snapshot, name) = (args.volume.clone(), args.snapshot.clone(), args.name.clone());
-    match ask(&dir, &Request::Clone { volume, snapshot, name }).await? {
-        Response::Created { served } => {
-            let access = Access::of(&dir, &args.name).await?;
-            let source = format!("volume {}, snapshot {}", args.volume, escape(&args.snapshot));
-            access.announce(args.output, &format!("volume {} cloned from {source}", args.name));
-            if !served {
-                args.output.message(NOT_SERVED);
-            }
-            args.output.result(&access.to_json(served))
-        }
-        other => unexpected(&other),
+    let served = clone_volume(&dir, volume, snapshot, name, args.replicas.map(usize::from)).await?;
+    let access = Access::of(&dir, &args.name).await?;
+    let source = format!("volume {}, snapshot {}", args.volume, escape(&args.snapshot));
+    access.announce(args.output, &format!("volume {} cloned from {source}", args.name));
+    if !served {
+        args.output.message(NOT_SERVED);
     }
+    args.output.result(&access.to_json(served))
 }
 
 /// Prints exactly one line, even if a snapshot's name contains a line break.

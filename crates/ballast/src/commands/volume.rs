@@ -16,6 +16,9 @@ use crate::output::{Format, command, progress};
 pub(super) const NOT_SERVED: &str = "the target is not responding; it will serve the volume when it recovers";
 
 pub(super) async fn create(args: VolumeCreateArgs) -> anyhow::Result<()> {
+    if let (Some(peers), Some(volumes)) = (&args.peers, &args.volumes) {
+        return super::standalone::create(&args, peers, volumes).await;
+    }
     let dir = DataDir::new(&args.dir.data_dir)?;
     let replicas = args.replicas.map(usize::try_from).transpose()?;
     let served =

@@ -246,7 +246,7 @@ impl Fixture {
         for index in 0..=self.pools.len() {
             let (sender, receiver) = watch::channel(stopped.clone());
             let kind = if index < self.pools.len() { ProcessKind::Pool } else { ProcessKind::Target };
-            nodes.push(Node::new(&self.dir, &self.name(index), kind, Vec::new(), receiver));
+            nodes.push(Node::new(&self.dir, &self.name(index), kind, Vec::new(), receiver, watch::Sender::new(None)));
             status.push(sender);
         }
         let cluster = Cluster::new(self.dir.clone(), "127.0.0.1:9".parse().unwrap(), nodes, registry);

@@ -13,6 +13,7 @@ mod leader;
 mod model;
 mod past;
 mod placement;
+mod pool_removal;
 mod rebalance;
 mod reconcile;
 mod registry;
@@ -25,6 +26,7 @@ mod rewind;
 mod salvage;
 mod scrub;
 mod snapshots;
+pub mod standalone;
 mod standby;
 mod status;
 mod tasks;
@@ -55,7 +57,7 @@ use crate::datadir::DataDir;
 use crate::names::VolumeName;
 use crate::report::{ProcessKind, ProcessState};
 use crate::rpc::{Rpc, RpcError};
-use crate::supervisor::ProcessStatus;
+use crate::supervisor::{ProcessStatus, StopRequest};
 
 /// A child process, as seen by the control plane.
 pub(crate) struct Node {
@@ -70,6 +72,9 @@ pub(crate) struct Node {
     configured: watch::Sender<u32>,
     /// If this pool is a duplicate, the name of the original.
     original: watch::Sender<Option<String>>,
+    /// A removed pool stays in the list of nodes, because tasks refer to nodes by index.
+    removed: watch::Sender<bool>,
+    stop: StopRequest,
     rpc: Rpc,
 }
 
@@ -81,6 +86,7 @@ impl Node {
         kind: ProcessKind,
         devices: Vec<PathBuf>,
         status: watch::Receiver<ProcessStatus>,
+        stop: StopRequest,
     ) -> Self {
         let rpc = Rpc::new(name, dir.socket(name));
         Self {
@@ -90,6 +96,8 @@ impl Node {
             status,
             configured: watch::Sender::new(0),
             original: watch::Sender::new(None),
+            removed: watch::Sender::new(false),
+            stop,
             rpc,
         }
     }
@@ -106,6 +114,10 @@ impl Node {
     /// Whether the pool runs, has been configured, and may talk to the others.
     fn accepts_peers(&self) -> bool {
         *self.configured.borrow() > 0 && self.is_running() && self.original().is_none()
+    }
+
+    fn is_removed(&self) -> bool {
+        *self.removed.borrow()
     }
 
     fn is_running(&self) -> bool {
@@ -218,7 +230,7 @@ impl Cluster {
     }
 
     fn pools(&self) -> impl Iterator<Item = &Node> {
-        self.nodes.iter().filter(|node| node.kind == ProcessKind::Pool)
+        self.nodes.iter().filter(|node| node.kind == ProcessKind::Pool && !node.is_removed())
     }
 
     /// The pools that are not being drained.
@@ -252,6 +264,9 @@ impl Cluster {
                 let id = PoolId::from_slice(&status.pool)
                     .map_err(|_| ClusterError::Answer { process: node.name.clone(), what: "an invalid pool id" })?;
                 let _change = self.changes.lock().await;
+                if node.is_removed() {
+                    return Ok(());
+                }
                 let original = self.find_original(node, id).await?;
                 node.original.send_replace(original.clone());
                 if let Some(original) = original {

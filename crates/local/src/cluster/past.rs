@@ -56,7 +56,7 @@ impl Cluster {
         }
         let name = self.free_name(source, time_s, purpose);
         // Checks get an iSCSI URL, which they can open without root.
-        self.create_clone(&known.volume, snapshot, clone, name.clone(), Frontend::Iscsi).await?;
+        self.create_clone(&known.volume, snapshot, clone, name.clone(), Frontend::Iscsi, None).await?;
         Ok(name)
     }
 

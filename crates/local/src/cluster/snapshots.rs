@@ -10,9 +10,10 @@ use ballast_api::control::{ReplicaStatus, SnapshotStatus, SnapshotUsageReply, Vo
 use ballast_api::standby::is_internal;
 use ballast_api::{BLOCK_SIZE, Frontend, ReplicaId, ReplicaRole, SnapshotId, VolumeId};
 
-use super::error::{SnapshotError, VolumeError};
+use super::error::{RepairError, SnapshotError, VolumeError};
 use super::leader::{Change, leader_among};
 use super::model::{Member, Origin, Phase, RepairState, Volume};
+use super::repair_plan::MAX_REPLICAS;
 use super::{Cluster, Location};
 use crate::backups::is_standby;
 use crate::names::VolumeName;
@@ -198,15 +199,25 @@ impl Cluster {
         source: &VolumeName,
         snapshot: &str,
         name: VolumeName,
+        replicas: Option<usize>,
     ) -> Result<bool, VolumeError> {
         let _change = self.changes.lock().await;
         if let Some(known) = self.table.borrow().by_name(&name) {
             return Err(VolumeError::Exists { name, bytes: known.blocks.saturating_mul(BLOCK_SIZE as u64) });
         }
+        if let Some(wanted) = replicas {
+            if !(1..=MAX_REPLICAS).contains(&wanted) {
+                return Err(RepairError::Count(wanted).into());
+            }
+            let pools = self.open_pools().count();
+            if wanted > pools {
+                return Err(RepairError::TooFewPools { volume: name, wanted, pools }.into());
+            }
+        }
         let known = self.snapshots(source).await?;
         let (_, id) = known.find(snapshot)?;
         let frontend = self.frontend(known.volume.id)?;
-        self.create_clone(&known.volume, id, VolumeId::random(), name, frontend).await
+        self.create_clone(&known.volume, id, VolumeId::random(), name, frontend, replicas).await
     }
 
     /// The caller holds the change lock, and has checked that the name is free.
@@ -217,10 +228,14 @@ impl Cluster {
         id: VolumeId,
         name: VolumeName,
         frontend: Frontend,
+        replicas: Option<usize>,
     ) -> Result<bool, VolumeError> {
-        let (holders, blocks) = self.find_holders(source, snapshot).await?;
+        let (mut holders, blocks) = self.find_holders(source, snapshot).await?;
+        if let Some(count) = replicas {
+            holders.truncate(count);
+        }
         // Repair adds the replicas that cannot start as clones.
-        let wanted = source.repair.wanted.unwrap_or(source.replicas().count());
+        let wanted = replicas.or(source.repair.wanted).unwrap_or(source.replicas().count());
         let members = holders.iter().zip(1..);
         let volume = Volume {
             id,
@@ -253,9 +268,12 @@ impl Cluster {
                         .filter(|replica| !matches!(replica.role(), ReplicaRole::Failed | ReplicaRole::Forked))?,
                 ))
             });
-            let (holders, others): (Vec<_>, Vec<_>) = running
+            let (mut holders, others): (Vec<_>, Vec<_>) = running
                 .partition(|(_, replica)| replica.snapshots.iter().any(|held| held.snapshot.as_ref() == id.as_bytes()));
             if others.is_empty() || tokio::time::Instant::now() >= deadline {
+                // A clone with fewer replicas takes the first ones.
+                let table = self.table();
+                holders.sort_by_key(|(member, replica)| (replica.damaged_blocks, table.is_draining(member.pool)));
                 let mut held = holders.iter().flat_map(|(_, replica)| &replica.snapshots);
                 let Some(snapshot) = held.find(|held| held.snapshot.as_ref() == id.as_bytes()) else {
                     return Err(SnapshotError::Unavailable(volume.name.clone()).into());

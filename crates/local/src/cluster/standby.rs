@@ -172,7 +172,7 @@ impl Cluster {
         for (source, snapshot, name) in clones {
             let source = self.ready_volume(source)?;
             let frontend = self.frontend(source.id)?;
-            self.create_clone(&source, *snapshot, VolumeId::random(), name.clone(), frontend).await?;
+            self.create_clone(&source, *snapshot, VolumeId::random(), name.clone(), frontend, None).await?;
         }
         Ok(())
     }

@@ -65,7 +65,7 @@ impl Cluster {
         let report = StatusReport {
             portal: portal.unwrap_or_else(|| self.portal.to_string()),
             data_dir: self.dir.root().display().to_string(),
-            processes: self.nodes().iter().map(process_report).collect(),
+            processes: self.nodes().iter().filter(|node| !node.is_removed()).map(process_report).collect(),
             volumes,
             pools: pools.into_iter().map(|(node, response)| node_report(node, response, &table)).collect(),
         };

@@ -8,23 +8,24 @@
 //! ```
 //! A creation that fails becomes a deletion.
 
-use ballast_api::control::{CreateReplicaRequest, FormGroupRequest, SnapshotRef, VolumeRef};
+use ballast_api::control::{CreateReplicaRequest, FormGroupRequest, PoolStatus, SnapshotRef, VolumeRef};
 use ballast_api::{BLOCK_SIZE, Frontend, PoolId, ReplicaId, VolumeId};
 use ballast_planner::witness;
 
 use super::error::VolumeError;
 use super::leader::Change;
 use super::model::{Member, Phase, RepairState, Volume};
-use super::placement::Candidates;
+use super::placement::{Candidates, PlacementError};
+use super::reconcile::PoolScan;
 use super::{Cluster, ClusterError, Location};
 use crate::backups::RestoreMarker;
 use crate::names::VolumeName;
 
 /// The default replica count, if there are enough pools.
-const DEFAULT_REPLICAS: usize = 3;
+pub(super) const DEFAULT_REPLICAS: usize = 3;
 /// The maximum volume size in bytes. Its 512-byte sectors must fit the signed 64-bit offsets of
 /// initiators, with a margin.
-const MAX_BYTES: u64 = 1 << 50;
+pub(super) const MAX_BYTES: u64 = 1 << 50;
 
 /// A request for a new volume.
 #[derive(Clone, Debug)]
@@ -54,12 +55,7 @@ impl Cluster {
         let replicas = new.replicas.unwrap_or_else(|| self.open_pools().count().clamp(1, DEFAULT_REPLICAS));
         let mut scans = self.scan().await;
         scans.retain(|(scan, _)| !self.table.borrow().is_draining(scan.pool));
-        let supports_witness = scans.iter().all(|(_, status)| status.protocol >= ballast_api::protocol::WITNESS);
-        let candidates = Candidates::new(&scans);
-        let mut members = candidates.place(replicas)?;
-        if replicas == witness::REPLICAS && supports_witness {
-            members.extend(candidates.place_witness(replicas));
-        }
+        let members = choose_members(&scans, replicas)?;
         Ok(Volume {
             id: VolumeId::random(),
             name: new.name,
@@ -248,6 +244,17 @@ impl Cluster {
     }
 }
 
-fn wire_member(member: &Member) -> ballast_api::control::Member {
+/// The members of a new volume. Two replicas get a witness if a pool is left over.
+pub(super) fn choose_members(scans: &[(PoolScan, PoolStatus)], replicas: usize) -> Result<Vec<Member>, PlacementError> {
+    let supports_witness = scans.iter().all(|(_, status)| status.protocol >= ballast_api::protocol::WITNESS);
+    let candidates = Candidates::new(scans);
+    let mut members = candidates.place(replicas)?;
+    if replicas == witness::REPLICAS && supports_witness {
+        members.extend(candidates.place_witness(replicas));
+    }
+    Ok(members)
+}
+
+pub(super) fn wire_member(member: &Member) -> ballast_api::control::Member {
     ballast_api::control::Member { replica: member.replica.0, pool: member.pool.to_bytes() }
 }

@@ -11,7 +11,7 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-pub(crate) use process::{ChildSpec, Process, ProcessStatus};
+pub(crate) use process::{ChildSpec, Process, ProcessStatus, StopRequest};
 
 use crate::datadir::{DataDir, PoolDir};
 use crate::report::ProcessKind;

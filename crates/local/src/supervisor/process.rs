@@ -48,11 +48,14 @@ pub(crate) struct ProcessStatus {
     pub(crate) last_exit: Option<String>,
 }
 
+/// Sending a grace period stops the child for good.
+pub(crate) type StopRequest = watch::Sender<Option<Duration>>;
+
 /// A child under supervision.
 pub(crate) struct Process {
     pub(crate) spec: ChildSpec,
     status: watch::Receiver<ProcessStatus>,
-    stop: watch::Sender<Option<Duration>>,
+    stop: StopRequest,
     task: JoinHandle<()>,
 }
 
@@ -69,6 +72,10 @@ impl Process {
     /// Subscribes to the child's state.
     pub(crate) fn status(&self) -> watch::Receiver<ProcessStatus> {
         self.status.clone()
+    }
+
+    pub(crate) fn stop_request(&self) -> StopRequest {
+        self.stop.clone()
     }
 
     /// Sends SIGTERM, then SIGKILL if the child still runs after `grace`. Returns when it has

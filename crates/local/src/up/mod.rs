@@ -224,7 +224,14 @@ impl Running {
         let nodes = supervisor.processes().iter().map(|process| {
             let name = &process.spec.name;
             let devices = pools.iter().find(|pool| pool.name == *name).map(|pool| pool.devices.clone());
-            Node::new(dir, name, process.spec.kind, devices.unwrap_or_default(), process.status())
+            Node::new(
+                dir,
+                name,
+                process.spec.kind,
+                devices.unwrap_or_default(),
+                process.status(),
+                process.stop_request(),
+            )
         });
         let cluster = Cluster::new(dir.clone(), options.target.portals[0], nodes.collect(), registry);
         let cluster = Arc::new(cluster.with_read_only(options.read_only.clone()).with_nvme_portals(nvme.all_portals()));

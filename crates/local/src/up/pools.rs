@@ -53,6 +53,7 @@ fn plan(existing: &[PoolDir], initialized: bool, wanted: Option<u32>, size: Opti
 /// Creates missing pools and returns all pools. `initialized` is true if an earlier run completed
 /// its first start.
 pub async fn prepare_pools(dir: &DataDir, initialized: bool, options: &UpOptions) -> Result<Vec<PoolDir>, UpError> {
+    dir.purge_removed_pools()?;
     let existing = dir.scan_pools()?;
     let plan = plan(&existing, initialized, options.pools, options.pool_size);
     for note in &plan.notes {

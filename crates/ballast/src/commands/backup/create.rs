@@ -128,6 +128,7 @@ async fn create_repository(
         );
     }
     let repository = Repository::open_or_init(settings).await?;
+    let location = ballast_kubectl::text::escape(&location.to_string());
     _ = writeln!(std::io::stderr(), "created a new repository at {location}");
     Ok(repository)
 }

@@ -48,6 +48,7 @@ pub(super) async fn run(args: VolumeExportArgs) -> anyhow::Result<()> {
         tracing::warn!(snapshot, %error, "the temporary snapshot may remain; the next export deletes it");
     }
     let (size, data) = result.map_err(failed)?;
+    let place = ballast_kubectl::text::escape(&place);
     _ = writeln!(std::io::stderr(), "volume {} exported to {place}, {size} with {data} of data", args.name);
     Ok(())
 }

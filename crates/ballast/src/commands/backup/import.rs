@@ -12,7 +12,6 @@ use super::progress::Bar;
 use crate::cli::VolumeImportArgs;
 use crate::commands::StopSignals;
 use crate::commands::access::Access;
-use crate::output::{Format, progress};
 
 pub(in crate::commands) async fn import(args: VolumeImportArgs) -> anyhow::Result<()> {
     let failed = |error: &dyn std::fmt::Display| format!("cannot import {}: {error}", args.file.display());
@@ -41,14 +40,18 @@ pub(in crate::commands) async fn import(args: VolumeImportArgs) -> anyhow::Resul
     };
     let served = finish_restore(&volume.dir, new.id).await? && volume.wait_until_served().await;
     let event = format!("volume {name} imported, {} with {} of data", ByteSize(size), ByteSize(written));
-    Access::of(&volume.dir, name).await?.announce(Format::Table, &event);
+    let (access, output) = (Access::of(&volume.dir, name).await?, args.output);
+    access.announce(output, &event);
     if size > len {
-        progress(&format!("the volume ends with {} more zero bytes, to fill its last 4 KiB block", size - len));
+        output.message(&format!("the volume ends with {} more zero bytes, to fill its last 4 KiB block", size - len));
     }
     if !served {
-        progress(&format!("the target does not serve the volume yet; see `{}`", volume.command("status")));
+        output.message(&format!("the target does not serve the volume yet; see `{}`", volume.command("status")));
     }
-    Ok(())
+    let mut result = access.to_json(served);
+    result["size_bytes"] = size.into();
+    result["written_bytes"] = written.into();
+    output.result(&result)
 }
 
 async fn fill(

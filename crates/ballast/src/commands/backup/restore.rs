@@ -10,24 +10,26 @@ use ballast_backup_volume::{Error, FileSink, VolumeSink};
 use ballast_local::datadir::DataDir;
 use ballast_local::protocol::{begin_restore, finish_restore, set_protocol};
 use indicatif::HumanBytes;
+use serde_json::{Value, json};
 
 use super::local::LocalVolume;
 use super::progress::Bar;
 use crate::cli::backup::RestoreArgs;
 use crate::commands::StopSignals;
 use crate::commands::access::Access;
-use crate::output::{Format, progress};
+use crate::output::Format;
 
 struct Restore {
     repository: Repository,
     backup: BackupInfo,
     options: RestoreOptions,
+    output: Format,
 }
 
 pub(super) async fn run(args: RestoreArgs) -> anyhow::Result<()> {
     let repository = Repository::open(&args.repository.settings()?).await?;
     let backup = repository.describe(&args.backup).await?;
-    let mut restore = Restore { repository, backup, options: RestoreOptions::default() };
+    let mut restore = Restore { repository, backup, options: RestoreOptions::default(), output: args.output };
     restore.options.skip_damaged = args.skip_damaged;
     restore.options.any_content = args.to_file.is_some();
     match (args.volume, args.to_file) {
@@ -53,8 +55,13 @@ impl Restore {
             Some(partial) => anyhow!("{error}\nrun the command again to resume, or remove {}", partial.display()),
             None => error,
         })?;
-        progress(&format!("backup {} restored to {}, {}", self.backup.name, path.display(), amounts(&report)));
-        Ok(())
+        self.output.message(&format!(
+            "backup {} restored to {}, {}",
+            self.backup.name,
+            path.display(),
+            amounts(&report)
+        ));
+        self.print_result(json!({"file": path.to_string_lossy()}), &report)
     }
 
     async fn to_volume(
@@ -80,11 +87,25 @@ impl Restore {
         drop(sink);
         let served = finish_restore(&volume.dir, id).await? && volume.wait_until_served().await;
         let event = format!("backup {} restored to volume {name}, {}", self.backup.name, amounts(&report));
-        Access::of(&volume.dir, name).await?.announce(Format::Table, &event);
+        let access = Access::of(&volume.dir, name).await?;
+        access.announce(self.output, &event);
         if !served {
-            progress(&format!("the target does not serve the volume yet; see `{}`", volume.command("status")));
+            self.output
+                .message(&format!("the target does not serve the volume yet; see `{}`", volume.command("status")));
         }
-        Ok(())
+        self.print_result(access.to_json(served), &report)
+    }
+
+    /// `result` has the fields of the destination.
+    fn print_result(&self, mut result: Value, report: &RestoreReport) -> anyhow::Result<()> {
+        let ranges = report.damaged_ranges.iter();
+        let damaged = ranges.map(|range| json!({"offset": range.start, "bytes": range.end - range.start}));
+        result["backup"] = self.backup.name.as_str().into();
+        result["size_bytes"] = self.backup.snapshot.size.into();
+        result["written_bytes"] = report.written_bytes.into();
+        result["resumed_bytes"] = report.resumed_bytes.into();
+        result["damaged_ranges"] = damaged.collect();
+        self.output.result(&result)
     }
 
     /// Continues an incomplete restore of this backup, or else starts with a new volume.
@@ -116,11 +137,12 @@ impl Restore {
             false => error.into(),
         })?;
         for damage in &report.damage {
-            progress(&format!("damaged object {damage}"));
+            self.output.message(&format!("damaged object {damage}"));
         }
         for range in &report.damaged_ranges {
             let (bytes, offset) = (range.end - range.start, range.start);
-            progress(&format!("damaged range, restored as zeroes or older data: {bytes} bytes at offset {offset}"));
+            let line = format!("damaged range, restored as zeroes or older data: {bytes} bytes at offset {offset}");
+            self.output.message(&line);
         }
         Ok(report)
     }

@@ -28,7 +28,7 @@ async fn the_protocol_of_a_volume_and_its_clone_survives_the_loss_of_the_registr
     let session = fixture.all_up().await;
     session.cluster.create_volume(new_volume(), Frontend::Nvme).await.unwrap();
     session.cluster.take_snapshot(&name(), "s".to_owned()).await.unwrap();
-    session.cluster.clone_volume(&name(), "s", "copy".parse().unwrap()).await.unwrap();
+    session.cluster.clone_volume(&name(), "s", "copy".parse().unwrap(), None).await.unwrap();
     session.down().await;
     std::fs::remove_dir_all(fixture.dir.registry()).unwrap();
     let session = fixture.all_up().await;

@@ -1,0 +1,142 @@
+//! Removes a pool that holds no replica. It deletes no replica itself: a drain does that, after an audit.
+//!
+//! ```text
+//! check -> rename the directory -> stop the process -> remove the record -> delete the files
+//! ```
+//! The rename commits the removal. After a crash, the next start deletes the renamed directory.
+
+use std::path::{Path, PathBuf};
+
+use ballast_api::control::PoolStatus;
+use ballast_api::{PoolId, VolumeId};
+
+use super::error::RepairError;
+use super::{Cluster, Node, RegistryError};
+use crate::datadir::DataDirError;
+use crate::report::ProcessState;
+use crate::supervisor::STOP_GRACE;
+
+/// A pool's removal was refused, or is unfinished.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum RemovalError {
+    #[error(transparent)]
+    Repair(#[from] RepairError),
+    #[error("{0} is the only pool; add another with `ballast up --pools 2`")]
+    Last(String),
+    #[error("{0} is offline or has an unhealthy device, so it may hold the last copy of data; see `ballast pool list`")]
+    Unhealthy(String),
+    #[error("{} is not a device of the running pool; move it out of the pool's directory", .0.display())]
+    ForeignFile(PathBuf),
+    #[error(
+        "the pool is empty, but was kept: {0}. If it is a mount point, stop `ballast up`, unmount it and delete it"
+    )]
+    Detach(DataDirError),
+    #[error(transparent)]
+    DataDir(#[from] DataDirError),
+    #[error("the pool is removed, but its files remain until the next start: {0}")]
+    Registry(#[from] RegistryError),
+    #[error("the pool is removed, but its files remain until the next start: {0}")]
+    Purge(std::io::Error),
+}
+
+impl Cluster {
+    /// Removes a pool, unless volumes still use it. Returns those volumes.
+    pub(crate) async fn remove_pool(&self, name: &str) -> Result<Vec<String>, RemovalError> {
+        let change = self.changes.lock().await;
+        let node = self.pools().find(|node| node.name == name);
+        let node = node.ok_or_else(|| RepairError::NoSuchPool(name.to_owned()))?;
+        if self.pools().count() == 1 {
+            return Err(RemovalError::Last(name.to_owned()));
+        }
+        let (id, mut status) = self.healthy_status(node).await?;
+        // One status can miss a replica that is marked as failed at that moment.
+        let (_, again) = self.healthy_status(node).await?;
+        status.replicas.extend(again.replicas);
+        if let Some(file) = self.dir.pool_files(name)?.into_iter().find(|file| !is_device(&status, file)) {
+            return Err(RemovalError::ForeignFile(file));
+        }
+        let volumes = self.volumes_using(id, &status);
+        if !volumes.is_empty() {
+            return Ok(volumes);
+        }
+
+        let detached = self.dir.detach_pool(name, id).map_err(RemovalError::Detach)?;
+        node.removed.send_replace(true);
+        node.stop.send_replace(Some(STOP_GRACE));
+        self.table.send_modify(|table| _ = table.pools.remove(&id));
+        // The retry sends the new peer table.
+        self.retry_needed.notify_one();
+        tracing::info!(pool = name, "a pool was removed on request");
+        self.registry.save_pools(&self.table()).await?;
+        drop(change);
+
+        // The space is freed only once the process has closed its files.
+        let mut process = node.status.clone();
+        _ = tokio::time::timeout(2 * STOP_GRACE, process.wait_for(|now| now.state == ProcessState::Stopped)).await;
+        let dir = self.dir.clone();
+        let purged = tokio::task::spawn_blocking(move || dir.purge_pool(&detached)).await;
+        purged.unwrap_or_else(|error| Err(std::io::Error::other(error))).map_err(RemovalError::Purge)?;
+        Ok(Vec::new())
+    }
+
+    /// A mirror leg that is out may hold replicas that the status does not list.
+    async fn healthy_status(&self, node: &Node) -> Result<(PoolId, PoolStatus), RemovalError> {
+        let unhealthy = || RemovalError::Unhealthy(node.name.clone());
+        let status = node.rpc.pool_status().await.map_err(|_| unhealthy())?;
+        let id = self.table().pool_named(&node.name).map(|pool| pool.id).ok_or_else(unhealthy)?;
+        let is_known = node.accepts_peers() && status.pool == id.to_bytes();
+        if is_known && status.devices.iter().all(|device| device.healthy) { Ok((id, status)) } else { Err(unhealthy()) }
+    }
+
+    /// The volumes that list the pool as a member, and those of which it holds a replica in any state.
+    fn volumes_using(&self, pool: PoolId, status: &PoolStatus) -> Vec<String> {
+        let table = self.table();
+        let members = table.live().filter(|volume| volume.members.iter().any(|member| member.pool == pool));
+        let held = status.replicas.iter().map(|replica| match VolumeId::from_slice(&replica.volume) {
+            Ok(id) => table.volumes.get(&id).map_or_else(|| id.to_string(), |volume| volume.name.to_string()),
+            Err(_) => replica.name.clone(),
+        });
+        let mut names: Vec<String> = members.map(|volume| volume.name.to_string()).chain(held).collect();
+        names.sort();
+        names.dedup();
+        names
+    }
+}
+
+/// Compares only file names, because `pool grow` may have reached the data directory by another path.
+fn is_device(status: &PoolStatus, file: &Path) -> bool {
+    let is_file = |path: &str| Path::new(path).file_name() == file.file_name();
+    status.devices.iter().any(|device| is_file(&device.path) || device.sides.iter().any(|leg| is_file(&leg.path)))
+}
+
+#[cfg(test)]
+mod tests {
+    use ballast_api::control::ReplicaStatus;
+
+    use super::*;
+    use crate::cluster::fake::Fixture;
+
+    #[tokio::test]
+    async fn a_pool_that_may_hold_data_is_kept() {
+        let fixture = Fixture::new();
+        let mut session = fixture.all_up().await;
+        let directory = fixture.dir.pool("pool-0");
+        std::fs::create_dir(&directory).unwrap();
+
+        let unknown = VolumeId::random();
+        let failed = ReplicaStatus { volume: unknown.to_bytes(), role: "failed".into(), ..ReplicaStatus::default() };
+        fixture.pools[0].state().replicas.insert(unknown, failed);
+        assert_eq!(session.cluster.remove_pool("pool-0").await.unwrap(), [unknown.to_string()]);
+
+        session.create("db", 3).await.unwrap();
+        fixture.pools[0].state().replicas.clear();
+        assert_eq!(session.cluster.remove_pool("pool-0").await.unwrap(), ["db"]);
+
+        std::fs::write(directory.join("disk-7.img"), "data").unwrap();
+        assert!(matches!(session.cluster.remove_pool("pool-0").await, Err(RemovalError::ForeignFile(_))));
+
+        session.kill(0).await;
+        assert!(matches!(session.cluster.remove_pool("pool-0").await, Err(RemovalError::Unhealthy(_))));
+        assert!(directory.exists());
+    }
+}
