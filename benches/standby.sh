@@ -10,8 +10,10 @@
 #
 #   SMALL_MIB, LARGE_MIB  the promoted volumes, which are full (100, 10240); it needs almost four times the larger
 #   PROMOTIONS            rounds of promote and midstep, each with a whole download (1)
+#   REST_SECONDS          the time between the download and the promotion (0)
 #   SIZE_MIB, REPLICAS    the volume of lag and iops (512, 3)
 #   WINDOW                its rewind window, with and without shipping (off)
+#   INTERVAL              the time between uploads (5s)
 #   RATE, LAG_SECONDS     the load and the duration of lag (1000, 40)
 #   ROUNDS, RUN_SECONDS   rounds of iops, and the duration of each run (3, 15)
 #   DEPTH                 the queue depth of iops (32)
@@ -36,7 +38,7 @@ source benches/lib/ratios.sh
 at() { BALLAST_DATA_DIR=$dir/$1 "$ballast" "${@:2}"; }                    # site argument...
 quietly() { "$@" >>"$dir/commands.log" 2>&1; }
 url() { echo "iscsi://$ADDRESS:${PORT[$1]}/iqn.2016-09.com.openebs.cstor:disk/0"; } # site
-load() { "$TOOLS/iobench" --url "$(url "$1")" "${@:2}"; }                 # site option...
+load() { "$TOOLS/iobench" --unique --url "$(url "$1")" "${@:2}"; }        # site option...
 is_up() { at "$1" status --output json | jq -e '[.pools[].state == "Online", .volumes[].state == "Healthy"] | any and all'; }
 
 start() { # site replicas pool-MiB
@@ -78,7 +80,7 @@ has_reached() { [ "$(instant_ms)" -ge "$1" ]; } # ms
 follow() { spawn follow "$ballast" standby follow disk --replicas "$1" --data-dir "$dir/standby"; } # replicas
 ship() {
   new_repository
-  spawn ship "$ballast" backup ship disk --data-dir "$dir/source"
+  spawn ship "$ballast" backup ship disk --interval "${INTERVAL:-5s}" --data-dir "$dir/source"
   await ship has_backup
 }
 
@@ -113,6 +115,7 @@ promotion_seconds() { # promote|midstep pool-MiB
   follow 1
   await follow instant_ms
   instant=$(instant_ms)
+  sleep "${REST_SECONDS:-0}"
   stop TERM follow
   [ "$1" = promote ] || interrupt_step
   timed promote
@@ -152,7 +155,7 @@ measure_lag() {
   follow "$REPLICAS"
   await follow has_reached "$(date +%s%3N)"
   spawn writes "$TOOLS/iobench" --url "$(url source)" --rw randwrite --depth 8 --rate "$RATE" --seconds "$LAG_SECONDS" \
-    --span "${SIZE_MIB}M"
+    --unique --span "${SIZE_MIB}M"
   while alive "$(<"$dir/run/writes")"; do
     instant=$(instant_ms)
     echo $(($(date +%s%3N) - instant))

@@ -11,7 +11,8 @@
  * --rate N: starts N commands per second, evenly spaced and up to --depth at once. Latency counts from the time due.
  * --sync each: a SYNCHRONIZE CACHE(10) or Flush after every write, in the same slot; the latency is that of the pair.
  * --sync fua: every write carries FUA. The target's CPU time and disk bytes are those of --pids (/proc/PID/stat, io).
- * Written data is random, so that nothing can shrink it. Exit status 0: no command failed and no connection was lost.
+ * Each write is incompressible, but differs little from its slot's previous one. --unique: every byte is new.
+ * Exit status 0: no command failed and no connection was lost.
  */
 #define _GNU_SOURCE
 #include "initiator.h"
@@ -57,7 +58,7 @@ static struct {
 	unsigned depth, pids, units;
 	int pid[MAX_PIDS];
 	double seconds, warm, rate;
-	bool random, write, mixed, sync_each, fua, prefill;
+	bool random, write, mixed, sync_each, fua, prefill, unique;
 } options = { .bs = 4096, .span = 1ull << 30, .seed = 1, .depth = 1, .seconds = 5, .warm = 0.5 };
 
 static struct unit units[MAX_UNITS];
@@ -150,7 +151,7 @@ static void begin(struct slot *slot, uint64_t due)
 	if (write) {
 		/* one new word a sector: no two writes are alike, and it costs little beside the I/O */
 		words = (uint64_t *)slot->io.buffer;
-		for (uint64_t i = 0; i < options.bs / 8; i += SECTOR / 8)
+		for (uint64_t i = 0; i < options.bs / 8; i += options.unique ? 1 : SECTOR / 8)
 			words[i] = random_next(&random_state);
 	}
 	slot->busy = true;
@@ -250,7 +251,7 @@ static void parse_options(int argc, char **argv)
 	static const struct option longs[] = {
 		{ "url", 1, 0, 'u' },  { "rw", 1, 0, 'r' },   { "bs", 1, 0, 'b' },      { "depth", 1, 0, 'd' }, { "seconds", 1, 0, 't' },
 		{ "span", 1, 0, 'n' }, { "warm", 1, 0, 'w' }, { "sync", 1, 0, 'y' },    { "pids", 1, 0, 'p' },  { "seed", 1, 0, 's' },
-		{ "ops", 1, 0, 'o' },  { "prefill", 0, 0, 'f' }, { "rate", 1, 0, 'a' }, { 0, 0, 0, 0 },
+		{ "ops", 1, 0, 'o' },  { "prefill", 0, 0, 'f' }, { "rate", 1, 0, 'a' }, { "unique", 0, 0, 'q' }, { 0, 0, 0, 0 },
 	};
 	bool good = true, have_rw = false;
 	int c;
@@ -285,6 +286,7 @@ static void parse_options(int argc, char **argv)
 		case 'p': parse_pids(optarg); break;
 		case 's': options.seed = strtoull(optarg, NULL, 0); break;
 		case 'o': options.ops = strtoull(optarg, NULL, 0); break;
+		case 'q': options.unique = true; break;
 		case 'f':
 			options.prefill = options.write = have_rw = true;
 			options.bs = 131072;
