@@ -289,6 +289,41 @@ async fn a_shipper_notices_a_repository_that_is_unmounted_or_reverted() {
 }
 
 #[tokio::test]
+async fn a_shipper_deletes_its_abandoned_checkpoint_but_not_a_users_unfinished_backup() {
+    let mut world = World::new(1).await;
+    world.write(0..32).await;
+    let first = world.back_up().await;
+    world.delete(&first[0]).await;
+    // Packs cannot be written below a dangling link, but everything else can.
+    let packs = world.path("repository/data");
+    _ = std::fs::remove_dir_all(&packs);
+    std::os::unix::fs::symlink("missing/data", &packs).unwrap();
+    let source = world.here.source(&world.sources[0], first[0].snapshot.snapshot_id.parse().unwrap()).await;
+    let mut impatient = settings(world.path("repository"));
+    impatient.retry_for = Some(Duration::ZERO);
+    let manual = CreateRequest::new("disk0.manual".parse().unwrap());
+    Repository::open(&impatient).await.unwrap().create(&manual, &source, &|_| {}).await.unwrap_err();
+    let unfinished = async |count: usize| {
+        let listed = world.repository.list().await.map_err(|error| error.to_string())?.incomplete;
+        if listed.len() == count { Ok(listed) } else { Err(format!("{listed:?}")) }
+    };
+    let shipper = world.ship(50, NEVER, NEVER);
+    eventually(async || unfinished(2).await).await;
+    drop(shipper);
+    sleep(Duration::from_secs(1)).await;
+
+    // Without its snapshot, the checkpoint cannot be resumed.
+    standby::retain_streams(&world.sources[0], &[]).await.unwrap();
+    std::fs::remove_file(&packs).unwrap();
+    _ = std::fs::remove_dir_all(world.path("repository/locks"));
+    let volumes = world.standby().await;
+    let _processes = (world.ship(50, NEVER, NEVER), world.follow(&volumes, None));
+    world.reach(&volumes, now_ms()).await;
+    assert_eq!(unfinished(1).await.unwrap()[0].name, manual.name);
+    world.drill(&volumes).await;
+}
+
+#[tokio::test]
 async fn a_half_reverted_source_is_not_shipped() {
     let (world, volumes, _) = started(1).await;
     let _processes = (world.ship(50, NEVER, NEVER), world.follow(&volumes, None));
