@@ -2,10 +2,13 @@
 # Checks the format, lints, licences, structure and documentation, and the chart and image without a cluster.
 #
 #   tests/lint.sh [--skip PART[,PART...]]    without installing the tools of chart, licences, lint or monitoring
+#   tests/lint.sh --quick                    without rustdoc and the build without Kubernetes, which compile everything again
 set -uo pipefail
 cd "$(dirname "$0")/.." || exit 1
 source tests/lib/steps.sh
 
+quick=false
+if [ "${1:-}" = --quick ]; then quick=true; shift; fi
 read_skip_options "$@"
 install_tools --for lint --skip="$without"
 check format cargo fmt --all --check
@@ -38,6 +41,7 @@ else
 fi
 suite "chart, examples and image" tests/chart.sh
 check clippy cargo clippy --locked --workspace --all-targets -- -D warnings
+if $quick; then finish; fi
 # --examples enables the features of dev-dependencies, so that what clippy has checked is reused.
 check documentation env RUSTDOCFLAGS="-D warnings" cargo doc --locked --workspace --lib --bins --examples --no-deps --quiet
 check "clippy without Kubernetes" cargo clippy --locked --package ballast --no-default-features -- -D warnings
