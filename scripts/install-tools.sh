@@ -305,7 +305,6 @@ if [ "$purpose" = test ]; then
   [ "$tier" = lint ] || need cargo-nextest '' install_nextest
   need cargo-deny licences install_program 'cargo-deny>=0.19,<0.21' cargo-deny
   need kubernetes-validate chart install_kubernetes_validate
-  need grpcurl system install_program grpcurl grpcurl
   need ruff lint install_ruff
   need eslint lint install_eslint
   need MinIO s3 install_minio

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# The rules of docs/operate/csi-node.md on a real kernel, through the real kubelet. Checks carry the rule's
+# The rules of docs/internals/kubernetes.md on a real kernel, through the real kubelet. Checks carry the rule's
 # number. 22-csi-fencing covers rule 2.
 #
 # cluster: nodes=3 uml=1
