@@ -22,7 +22,7 @@ pub(super) async fn run(command: SnapshotCommand) -> anyhow::Result<()> {
         SnapshotCommand::Create(args) => create(args).await?,
         SnapshotCommand::Group(args) => {
             group_snapshot(&DataDir::new(&args.dir.data_dir)?, args.volumes.clone(), args.name.clone()).await?;
-            announce(&args.name, &args.volumes, None, args.output)?;
+            announce(&args.name, "volumes", &args.volumes, None, args.output)?;
         }
         SnapshotCommand::Delete(args) => {
             let request = Request::DeleteSnapshot { volume: args.volume.clone(), name: args.name.clone() };
@@ -72,12 +72,12 @@ async fn create(args: SnapshotCreateArgs) -> anyhow::Result<()> {
         }
         (_, Some(_)) => bail!("--at takes one volume; run the command for each"),
     }
-    announce(&args.name, &args.volumes.0, args.at, args.output)
+    let noun = if args.volumes.0.len() == 1 { "volume" } else { "volumes" };
+    announce(&args.name, noun, &args.volumes.0, args.at, args.output)
 }
 
-fn announce(name: &str, volumes: &[VolumeName], at: Option<u64>, output: Format) -> anyhow::Result<()> {
+fn announce(name: &str, noun: &str, volumes: &[VolumeName], at: Option<u64>, output: Format) -> anyhow::Result<()> {
     let volumes: Vec<&str> = volumes.iter().map(VolumeName::as_str).collect();
-    let noun = if volumes.len() == 1 { "volume" } else { "volumes" };
     let shows = at.map(|at| format!("; it shows {}", time::format(at))).unwrap_or_default();
     output.message(&format!("snapshot {} of {noun} {} created{shows}", escape(name), volumes.join(", ")));
     output.result(&json!({"name": name, "volumes": volumes, "at_s": at}))

@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, Write as _};
+use std::os::unix::fs::{MetadataExt as _, fchown};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, anyhow, ensure};
@@ -83,11 +84,31 @@ impl LockedFile {
         _ = fs::remove_file(&temporary);
         let mut file = File::create_new(&temporary)?;
         if let Ok(old) = fs::metadata(&self.path) {
+            // The target may run as another user.
+            fchown(&file, Some(old.uid()), Some(old.gid()))?;
             file.set_permissions(old.permissions())?;
         }
         file.write_all(text.as_bytes())?;
         file.sync_all()?;
         fs::rename(&temporary, &self.path)?;
         self.directory.sync_all()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_replaced_file_keeps_its_owner() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("volumes.json");
+        if fchown(File::create(&path).unwrap(), Some(7), Some(8)).is_err() {
+            println!("SKIPPED: changing an owner needs root");
+            return;
+        }
+        LockedFile::open(&path).unwrap().replace("{}").unwrap();
+        let new = fs::metadata(&path).unwrap();
+        assert_eq!((new.uid(), new.gid(), new.len()), (7, 8, 2));
     }
 }

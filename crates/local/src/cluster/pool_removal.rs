@@ -23,6 +23,8 @@ pub(crate) enum RemovalError {
     Repair(#[from] RepairError),
     #[error("{0} is the only pool; add another with `ballast up --pools 2`")]
     Last(String),
+    #[error("{0} is a copy of this pool, and would replace it at the next start; move that directory away first")]
+    Duplicate(String),
     #[error("{0} is offline or has an unhealthy device, so it may hold the last copy of data; see `ballast pool list`")]
     Unhealthy(String),
     #[error("{} is not a device of the running pool; move it out of the pool's directory", .0.display())]
@@ -45,6 +47,9 @@ impl Cluster {
         let change = self.changes.lock().await;
         let node = self.pools().find(|node| node.name == name);
         let node = node.ok_or_else(|| RepairError::NoSuchPool(name.to_owned()))?;
+        if let Some(copy) = self.pools().find(|other| other.original().as_deref() == Some(name)) {
+            return Err(RemovalError::Duplicate(copy.name.clone()));
+        }
         if self.pools().count() == 1 {
             return Err(RemovalError::Last(name.to_owned()));
         }
@@ -137,6 +142,9 @@ mod tests {
 
         session.kill(0).await;
         assert!(matches!(session.cluster.remove_pool("pool-0").await, Err(RemovalError::Unhealthy(_))));
+
+        session.cluster.nodes[1].original.send_replace(Some("pool-0".into()));
+        assert!(matches!(session.cluster.remove_pool("pool-0").await, Err(RemovalError::Duplicate(_))));
         assert!(directory.exists());
     }
 }

@@ -135,6 +135,10 @@ fn find(scans: &[(PoolScan, PoolStatus)], name: &VolumeName, blocks: u64) -> Res
     }
     // A failed replica reports no members, and may have voted.
     let is_formed = all().any(|replica| replica.volume == id && (replica.formed || replica.members.is_empty()));
+    // The missing replicas of an unfinished clone must not be created blank.
+    if !is_formed && named().any(|replica| replica.origin.is_some()) {
+        return Err(StandaloneError::Exists(name.clone()));
+    }
     let mut members = newest.members.clone();
     members.sort_by_key(|member| member.replica);
     for (index, member) in members.iter().enumerate() {
