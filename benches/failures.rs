@@ -9,7 +9,7 @@ use ballast_tests::bench::{prefill, random_io};
 use ballast_tests::cluster::{Cluster, Options, own_portal};
 use ballast_tests::lan::{Fault, Lan, TARGET};
 use ballast_tests::load::{CheckedLoad, LoadOptions};
-use ballast_tests::process::PATIENCE;
+use ballast_tests::process::WAIT_TIMEOUT;
 use ballast_tests::runner::{self, Outcome, TestResult};
 use ballast_tests::targets::Pair;
 use ballast_tests::{skip_if, tools};
@@ -65,11 +65,11 @@ fn network_faults() -> TestResult {
             let lan = Lan::start()?;
             let mut load =
                 CheckedLoad::start(&LoadOptions { depth: 4, ..LoadOptions::new(lan.url(), 1, SPAN, lan.scratch()) })?;
-            load.wait_progress(1000, PATIENCE)?;
+            load.wait_progress(1000, WAIT_TIMEOUT)?;
             load.mark()?;
             lan.inject(fault(lan.wait_healthy()?))?;
             std::thread::sleep(Duration::from_secs(15));
-            let report = load.wait_progress(100, PATIENCE)?;
+            let report = load.wait_progress(100, WAIT_TIMEOUT)?;
             report.expect_clean().map(|()| report.gap_since_mark_ms / 1000.0)
         };
         print(&format!("seconds of pause, {name}"), (0..3).map(|_| round()).collect::<Result<_>>()?);
@@ -92,7 +92,7 @@ fn handover() -> TestResult {
             std::thread::sleep(Duration::from_secs(2));
             quiet.push(load.mark()?.gap_since_mark_ms / 1000.0);
             pair.hand_over()?;
-            pauses.push(load.wait_progress(100, PATIENCE)?.gap_since_mark_ms / 1000.0);
+            pauses.push(load.wait_progress(100, WAIT_TIMEOUT)?.gap_since_mark_ms / 1000.0);
         }
         load.finish()?.expect_clean()?;
         print(&format!("seconds of pause, {protocol}, handover"), pauses);

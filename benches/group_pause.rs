@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::{Result, anyhow};
 use ballast_tests::bench::{Measured, prefill, random_io};
 use ballast_tests::cluster::{Cluster, Options};
-use ballast_tests::process::{self, PATIENCE};
+use ballast_tests::process::{self, WAIT_TIMEOUT};
 use ballast_tests::runner::{self, Outcome, TestResult};
 
 const VOLUMES: [&str; 8] = ["v0", "v1", "v2", "v3", "v4", "v5", "v6", "v7"];
@@ -21,7 +21,7 @@ fn main() -> ExitCode {
 }
 
 fn volume(cluster: &Cluster, arguments: &[&str]) -> Result<()> {
-    process::run(&mut cluster.ballast(&[&["volume"], arguments].concat())?, PATIENCE).map(drop)
+    process::run(&mut cluster.ballast(&[&["volume"], arguments].concat())?, WAIT_TIMEOUT).map(drop)
 }
 
 /// Runs a command while each volume has one random write of 4 KiB in flight.

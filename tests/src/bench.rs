@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use serde::Deserialize;
 
-use crate::process::{self, PATIENCE};
+use crate::process::{self, WAIT_TIMEOUT};
 use crate::tools;
 
 /// The results of one run, limited to the fields that tests use.
@@ -32,17 +32,17 @@ fn run(url: &str, arguments: &[&str], limit: Duration) -> Result<Measured> {
 
 /// Writes the first `span` bytes of a LUN once.
 pub fn prefill(url: &str, span: u64) -> Result<Measured> {
-    run(url, &["--prefill", "--span", &span.to_string()], 4 * PATIENCE)
+    run(url, &["--prefill", "--span", &span.to_string()], 4 * WAIT_TIMEOUT)
 }
 
 /// Random I/O of 4 KiB within the first `span` bytes. `kind` is `randread` or `randwrite`.
 pub fn random_io(url: &str, kind: &str, span: u64, depth: u32, seconds: u32) -> Result<Measured> {
     let (span, depth, seconds) = (span.to_string(), depth.to_string(), seconds.to_string());
-    run(url, &["--rw", kind, "--span", &span, "--depth", &depth, "--seconds", &seconds], 4 * PATIENCE)
+    run(url, &["--rw", kind, "--span", &span, "--depth", &depth, "--seconds", &seconds], 4 * WAIT_TIMEOUT)
 }
 
 /// Exactly `ops` random writes of 4 KiB within the first `span` bytes.
 pub fn random_writes(url: &str, span: u64, depth: u32, ops: u64) -> Result<Measured> {
     let (span, depth, ops) = (span.to_string(), depth.to_string(), ops.to_string());
-    run(url, &["--rw", "randwrite", "--span", &span, "--depth", &depth, "--ops", &ops], 4 * PATIENCE)
+    run(url, &["--rw", "randwrite", "--span", &span, "--depth", &depth, "--ops", &ops], 4 * WAIT_TIMEOUT)
 }

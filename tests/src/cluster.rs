@@ -11,7 +11,7 @@ use anyhow::{Context, Result, bail};
 use ballast_api::{Frontend, nvme};
 use tempfile::TempDir;
 
-use crate::process::{self, PATIENCE, Signal};
+use crate::process::{self, Signal, WAIT_TIMEOUT};
 use crate::runner::leave_evidence;
 use crate::scratch;
 use crate::status::Status;
@@ -189,7 +189,7 @@ impl Cluster {
     /// Starts or restarts `ballast up`, and waits until the cluster is healthy.
     pub fn up(&mut self) -> Result<()> {
         self.spawn()?;
-        self.wait_whole(PATIENCE).map(drop)
+        self.wait_whole(WAIT_TIMEOUT).map(drop)
     }
 
     /// Starts `ballast up` without waiting for it.
@@ -253,13 +253,13 @@ impl Cluster {
 
     /// Waits until a killed process has restarted with a new PID and the cluster is healthy.
     pub fn wait_replaced(&mut self, name: &str, old_pid: u32) -> Result<Status> {
-        let replaced = process::wait_until(PATIENCE, || {
+        let replaced = process::wait_until(WAIT_TIMEOUT, || {
             self.status().is_ok_and(|status| status.pid(name).is_some_and(|pid| pid != old_pid))
         });
         if !replaced {
-            bail!("{name} was killed and did not come back within {} s", PATIENCE.as_secs());
+            bail!("{name} was killed and did not come back within {} s", WAIT_TIMEOUT.as_secs());
         }
-        self.wait_whole(PATIENCE)
+        self.wait_whole(WAIT_TIMEOUT)
     }
 
     /// Sends SIGKILL to all processes, starting with the supervisor so that it restarts none.
@@ -270,7 +270,7 @@ impl Cluster {
         if let Some(mut supervisor) = self.supervisor.take() {
             supervisor.wait()?;
         }
-        if !process::wait_until(PATIENCE, || victims.iter().all(|&pid| !process::alive(pid))) {
+        if !process::wait_until(WAIT_TIMEOUT, || victims.iter().all(|&pid| !process::alive(pid))) {
             bail!("some processes survived kill -9");
         }
         Ok(())
@@ -281,13 +281,13 @@ impl Cluster {
         let Some(mut supervisor) = self.supervisor.take() else { return Ok(()) };
         process::signal(supervisor.id(), Signal::TERM);
         let mut ended = None;
-        process::wait_until(PATIENCE, || {
+        process::wait_until(WAIT_TIMEOUT, || {
             ended = supervisor.try_wait().ok().flatten();
             ended.is_some()
         });
         let Some(status) = ended else {
             self.supervisor = Some(supervisor);
-            bail!("ballast up did not end within {} s of SIGTERM", PATIENCE.as_secs());
+            bail!("ballast up did not end within {} s of SIGTERM", WAIT_TIMEOUT.as_secs());
         };
         if !status.success() {
             bail!("ballast up ended with {status} after SIGTERM");
@@ -312,7 +312,7 @@ impl Cluster {
             let devices = fs::read_dir(self.data_dir().join(format!("pools/pool-{pool}")))?;
             let mut command = Command::new(tools::ballast()?);
             command.args(["pool", "inspect", "--verify"]).args(devices.flatten().map(|device| device.path()));
-            process::run(&mut command, PATIENCE).with_context(|| format!("pool-{pool} is damaged"))?;
+            process::run(&mut command, WAIT_TIMEOUT).with_context(|| format!("pool-{pool} is damaged"))?;
         }
         Ok(())
     }

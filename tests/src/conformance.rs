@@ -16,7 +16,7 @@ use anyhow::{Context, Result, ensure};
 
 pub use log::Verdict;
 
-use crate::process::{self, PATIENCE};
+use crate::process::{self, WAIT_TIMEOUT};
 use crate::runner::leave_evidence;
 
 mod log;
@@ -40,7 +40,7 @@ pub struct Suite {
 
 /// All suites, in the order in which they are to be run.
 pub fn suites() -> Result<Vec<Suite>> {
-    let suites = parse_list(&process::run(Command::new(TOOL).arg("--list"), PATIENCE)?);
+    let suites = parse_list(&process::run(Command::new(TOOL).arg("--list"), WAIT_TIMEOUT)?);
     ensure!(!suites.is_empty(), "{TOOL} --list names no suites of {FAMILY}");
     Ok(suites)
 }

@@ -9,7 +9,7 @@ use std::{fmt, fs};
 use anyhow::{Context, Result, ensure};
 
 use crate::cluster::{Cluster, Options};
-use crate::process::{self, PATIENCE};
+use crate::process::{self, WAIT_TIMEOUT};
 use crate::{bench, tools};
 
 /// tokio calls the first for each poll of a task, which includes a shard's loop. That loop calls the second.
@@ -57,7 +57,7 @@ impl Meter {
         up.env("LD_PRELOAD", tools::own_library("copycount")?).env("COPYCOUNT_FILE", copied);
         up.env("BALLAST_WORKER_THREADS", "1");
         cluster.spawn_command(up)?;
-        cluster.wait_whole(PATIENCE)?;
+        cluster.wait_whole(WAIT_TIMEOUT)?;
         let urls: Vec<String> = names.map(|name| cluster.url(&name)).collect();
         urls.iter().try_for_each(|url| bench::prefill(url, SPAN / volumes).map(drop))?;
 
@@ -79,7 +79,7 @@ impl Meter {
         load.args(["--rw", kind, "--bs", size, "--depth", &depth.to_string(), "--ops", &ops.to_string()]);
         load.args(["--span", &(SPAN / self.urls.len() as u64).to_string()]);
         let before = self.totals()?;
-        process::run(&mut load, 4 * PATIENCE)?;
+        process::run(&mut load, 4 * WAIT_TIMEOUT)?;
         let after = self.totals()?;
         let [polls, allocations, bytes] = [0, 1, 2].map(|at| (after[at] - before[at]) as f64 / f64::from(ops));
         ensure!(polls > 0.0 && allocations > 0.0, "nothing was counted; the binary must have its symbols");

@@ -21,7 +21,7 @@ use std::thread::{self, JoinHandle};
 use anyhow::{Context, Result, anyhow, ensure};
 
 use crate::cluster::own_portal;
-use crate::process::PATIENCE;
+use crate::process::WAIT_TIMEOUT;
 use crate::runner::leave_evidence;
 use login::{Login, Step};
 use pdu::Pdu;
@@ -167,7 +167,7 @@ impl Shared {
     /// Relays one connection from its login until it closes.
     fn serve(&self, initiator: TcpStream) -> Result<()> {
         let initiator = self.register(initiator)?;
-        let target = self.register(TcpStream::connect_timeout(&self.target, PATIENCE)?)?;
+        let target = self.register(TcpStream::connect_timeout(&self.target, WAIT_TIMEOUT)?)?;
         let (mut to_initiator, mut to_target) = (&*initiator, &*target);
         // Keep the same readers after the login, because they may have buffered data beyond the last response.
         let (mut requests, mut responses) = (BufReader::new(to_initiator), BufReader::new(to_target));

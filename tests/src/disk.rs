@@ -23,12 +23,12 @@ use anyhow::{Context, Result, bail, ensure};
 use tempfile::TempDir;
 
 use crate::mounted::{Kind, Mounted};
-use crate::process::{self, PATIENCE, Signal};
+use crate::process::{self, Signal, WAIT_TIMEOUT};
 use crate::runner::leave_evidence;
 use crate::{scratch, tools};
 
 /// The timeout for any operation on the disk.
-const IO_TIMEOUT: Duration = PATIENCE.saturating_mul(4);
+const IO_TIMEOUT: Duration = WAIT_TIMEOUT.saturating_mul(4);
 
 /// A LUN attached as a local block device, with its own iSCSI session. It is detached on drop.
 pub struct Disk {
@@ -79,7 +79,7 @@ impl Disk {
 
     fn wait(&self, what: &str, mut done: impl FnMut() -> bool) -> Result<()> {
         let mut exited = false;
-        let in_time = process::wait_until(PATIENCE, || {
+        let in_time = process::wait_until(WAIT_TIMEOUT, || {
             exited = self.pids().any(|pid| !process::alive(pid));
             exited || done()
         });
@@ -152,7 +152,7 @@ impl Disk {
     pub fn cut(&self) {
         for pid in self.pids() {
             process::signal(pid, Signal::KILL);
-            process::wait_until(PATIENCE, || !process::alive(pid));
+            process::wait_until(WAIT_TIMEOUT, || !process::alive(pid));
         }
     }
 
@@ -163,13 +163,13 @@ impl Disk {
             drop(opened);
             let backing =
                 Path::new("/sys/block").join(device.file_name().unwrap_or_default()).join("loop/backing_file");
-            let detached = process::wait_until(PATIENCE, || {
+            let detached = process::wait_until(WAIT_TIMEOUT, || {
                 fs::read_to_string(&backing).map_or(true, |file| Path::new(file.trim()) != unit)
             });
             ensure!(detached, "{} is still in use", device.display());
         }
         if let Some(mut file) = self.file.take() {
-            let _may_be_unmounted = process::run_any(Command::new("umount").arg(&unit), PATIENCE);
+            let _may_be_unmounted = process::run_any(Command::new("umount").arg(&unit), WAIT_TIMEOUT);
             terminate(&mut file);
         }
         terminate(&mut self.bridge);
@@ -200,5 +200,5 @@ fn terminate(child: &mut Child) {
 /// Runs a program from `PATH` or an `sbin` directory, with a timeout.
 pub fn run(program: &str, arguments: &[&OsStr]) -> Result<String> {
     let program = tools::find(program).with_context(|| format!("{program} is not installed"))?;
-    process::run(Command::new(program).args(arguments), 2 * PATIENCE)
+    process::run(Command::new(program).args(arguments), 2 * WAIT_TIMEOUT)
 }

@@ -10,27 +10,27 @@ use std::process::Command;
 use anyhow::{Context, Result, bail};
 use serde::Deserialize;
 
-use crate::process::{self, PATIENCE};
+use crate::process::{self, WAIT_TIMEOUT};
 use crate::tools;
 
 /// Lists a portal's targets and their LUNs with `iscsi-ls`.
 pub fn list(portal: SocketAddr) -> Result<String> {
-    process::run(Command::new("iscsi-ls").arg("-s").arg(format!("iscsi://{portal}")), PATIENCE)
+    process::run(Command::new("iscsi-ls").arg("-s").arg(format!("iscsi://{portal}")), WAIT_TIMEOUT)
 }
 
 /// Lists a portal's targets with `iscsi-ls`. The URL may include discovery credentials.
 pub fn discover(url: &str) -> Result<String> {
-    process::run(Command::new("iscsi-ls").arg(url), PATIENCE)
+    process::run(Command::new("iscsi-ls").arg(url), WAIT_TIMEOUT)
 }
 
 /// Sends INQUIRY to a LUN with `iscsi-inq`, and returns the output.
 pub fn inquire(url: &str) -> Result<String> {
-    process::run(Command::new("iscsi-inq").arg(url), PATIENCE)
+    process::run(Command::new("iscsi-inq").arg(url), WAIT_TIMEOUT)
 }
 
 fn qemu_img(arguments: &[&OsStr]) -> Result<String> {
     let mut command = tools::qemu_img().context("no qemu-img that knows iSCSI")?;
-    process::run(command.args(arguments), 2 * PATIENCE)
+    process::run(command.args(arguments), 2 * WAIT_TIMEOUT)
 }
 
 #[derive(Deserialize)]

@@ -15,7 +15,7 @@ use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 use serde_json::{Value, json};
 
 use crate::cluster::{Cluster, Options, iqn};
-use crate::process::{self, PATIENCE};
+use crate::process::{self, WAIT_TIMEOUT};
 use crate::runner::leave_evidence;
 use crate::{scratch, tools};
 
@@ -52,7 +52,7 @@ fn namespace(host: usize) -> String {
 }
 
 fn ip(line: &str) -> Result<()> {
-    process::run(Command::new("ip").args(line.split(' ')), PATIENCE).map(drop)
+    process::run(Command::new("ip").args(line.split(' ')), WAIT_TIMEOUT).map(drop)
 }
 
 fn enter(namespace: &File) -> Result<()> {
@@ -92,7 +92,7 @@ impl Lan {
 
     fn write_tables(&self) -> Result<()> {
         let status: Value =
-            serde_json::from_str(&process::run(&mut self.cluster.ballast(&["status", "-o", "json"])?, PATIENCE)?)?;
+            serde_json::from_str(&process::run(&mut self.cluster.ballast(&["status", "-o", "json"])?, WAIT_TIMEOUT)?)?;
         let peer =
             |host: usize| json!({ "pool": status["pools"][host]["id"], "endpoint": format!("{}:7000", address(host)) });
         let (peers, id) = ([0, 1, 2].map(peer), &status["volumes"][0]["id"]);
@@ -134,7 +134,7 @@ impl Lan {
         self.processes[host] = Some(command.stdout(log.try_clone()?).stderr(log).spawn()?);
         if host == TARGET {
             ensure!(
-                process::wait_until(PATIENCE, || TcpStream::connect((at.as_str(), 3260)).is_ok()),
+                process::wait_until(WAIT_TIMEOUT, || TcpStream::connect((at.as_str(), 3260)).is_ok()),
                 "the target does not listen"
             );
         }
@@ -187,7 +187,7 @@ impl Lan {
 
     /// Waits until `condition` holds.
     pub fn wait_until(&self, what: &str, condition: impl FnMut() -> bool) -> Result<()> {
-        ensure!(process::wait_until(PATIENCE, condition), "timed out waiting until {what}");
+        ensure!(process::wait_until(WAIT_TIMEOUT, condition), "timed out waiting until {what}");
         Ok(())
     }
 

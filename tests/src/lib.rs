@@ -8,7 +8,7 @@
 //! * [`mod@bench`] - the benchmark workload (`tools/iobench.c`)
 //! * [`cost`] - counts the task polls, allocations and copies of an I/O
 //! * [`initiator`] - wrappers for qemu-img and libiscsi's tools
-//! * [`strike`] - kills and freezes processes in a seeded random order
+//! * [`injection`] - kills and freezes processes in a seeded random order
 //! * [`disk`] and [`mounted`] - a volume as a block device and as a file system, without the kernel's initiator
 //! * [`mariadb`] - a private database server, and a writer that tracks committed rows
 //! * [`conformance`] - libiscsi's conformance tests, suite by suite
@@ -28,6 +28,7 @@ pub mod cost;
 pub mod data_digest;
 pub mod disk;
 pub mod initiator;
+pub mod injection;
 pub mod lan;
 pub mod load;
 pub mod mariadb;
@@ -37,8 +38,10 @@ pub mod runner;
 pub mod scratch;
 pub mod standby;
 pub mod status;
-pub mod strike;
 pub mod targets;
 pub mod tgt;
 pub mod tools;
 pub mod uml;
+
+/// The released name.
+pub use injection as strike;

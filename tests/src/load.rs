@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail};
 use serde::Deserialize;
 
-use crate::process::{self, PATIENCE};
+use crate::process::{self, WAIT_TIMEOUT};
 use crate::runner::leave_evidence;
 use crate::tools;
 
@@ -134,7 +134,7 @@ impl CheckedLoad {
             }
         });
         let mut load = Self { child, stdin, reports, errors, is_paused: options.paused };
-        load.wait_for("started", PATIENCE)?;
+        load.wait_for("started", WAIT_TIMEOUT)?;
         Ok(load)
     }
 
@@ -161,12 +161,12 @@ impl CheckedLoad {
 
     /// Returns the current counters.
     pub fn stats(&mut self) -> Result<Report> {
-        self.command("stats", "stats", PATIENCE)
+        self.command("stats", "stats", WAIT_TIMEOUT)
     }
 
     /// Resets [`Report::gap_since_mark_ms`].
     pub fn mark(&mut self) -> Result<Report> {
-        self.command("mark", "mark", PATIENCE)
+        self.command("mark", "mark", WAIT_TIMEOUT)
     }
 
     /// Waits until `more` additional commands have completed.
@@ -188,9 +188,9 @@ impl CheckedLoad {
     /// Stops issuing commands, waits for those in flight, and saves the state file.
     pub fn pause(&mut self) -> Result<Report> {
         if !std::mem::replace(&mut self.is_paused, true) {
-            self.command("pause", "paused", 2 * PATIENCE)?;
+            self.command("pause", "paused", 2 * WAIT_TIMEOUT)?;
         }
-        self.command("save", "saved", PATIENCE)
+        self.command("save", "saved", WAIT_TIMEOUT)
     }
 
     /// Whether the workload is paused.
@@ -201,17 +201,17 @@ impl CheckedLoad {
     /// Resumes after a pause.
     pub fn resume(&mut self) -> Result<Report> {
         self.is_paused = false;
-        self.command("resume", "resumed", PATIENCE)
+        self.command("resume", "resumed", WAIT_TIMEOUT)
     }
 
     /// Reads back and verifies the whole span. The workload must be paused.
     pub fn verify_all(&mut self) -> Result<Report> {
-        self.command("verify-all", "verified", 4 * PATIENCE)
+        self.command("verify-all", "verified", 4 * WAIT_TIMEOUT)
     }
 
     /// Stops the workload and returns its final report.
     pub fn finish(mut self) -> Result<Report> {
-        let report = self.command("quit", "result", 2 * PATIENCE)?;
+        let report = self.command("quit", "result", 2 * WAIT_TIMEOUT)?;
         self.stdin = None;
         self.child.wait()?;
         Ok(report)

@@ -16,7 +16,7 @@ use anyhow::{Context, Result, bail, ensure};
 use ballast_test_support::Rng;
 use tempfile::TempDir;
 
-use crate::process::{self, PATIENCE, Signal};
+use crate::process::{self, Signal, WAIT_TIMEOUT};
 use crate::runner::leave_evidence;
 use crate::{scratch, tools};
 
@@ -39,7 +39,7 @@ impl Server {
         let mut command = process::bound("mariadb-install-db");
         command.args(["--no-defaults", "--user=root", "--auth-root-authentication-method=normal", "--skip-test-db"]);
         command.arg(format!("--datadir={}", data.display())).arg(format!("--tmpdir={}", tmpdir.path().display()));
-        process::run(&mut command, 4 * PATIENCE).map(drop)
+        process::run(&mut command, 4 * WAIT_TIMEOUT).map(drop)
     }
 
     /// Starts a server and waits until it has recovered and accepts queries. `options` can relax its durability
@@ -54,7 +54,7 @@ impl Server {
         let daemon = command.stdout(log.try_clone()?).stderr(log).spawn().context("cannot start mariadbd")?;
         let server = Self { dir, daemon };
         let is_ready = || server.sql("SELECT 1").is_ok();
-        if !process::wait_until(2 * PATIENCE, || !process::alive(server.daemon.id()) || is_ready()) || !is_ready() {
+        if !process::wait_until(2 * WAIT_TIMEOUT, || !process::alive(server.daemon.id()) || is_ready()) || !is_ready() {
             bail!("mariadbd does not answer\n{}", server.log());
         }
         let flushes = server.sql("SELECT @@innodb_flush_log_at_trx_commit")?;
@@ -79,7 +79,7 @@ impl Server {
 
     /// Runs SQL statements and returns their results, one row per line.
     pub fn sql(&self, statements: &str) -> Result<String> {
-        process::run(self.client().arg("--execute").arg(statements), 2 * PATIENCE)
+        process::run(self.client().arg("--execute").arg(statements), 2 * WAIT_TIMEOUT)
     }
 
     /// The sysbench read/write OLTP workload. `step` is `prepare`, or `run`, which continues until it is killed.
@@ -95,7 +95,7 @@ impl Server {
     /// Shuts the server down cleanly.
     pub fn stop(mut self) -> Result<()> {
         process::signal(self.daemon.id(), Signal::TERM);
-        process::wait_until(2 * PATIENCE, || !process::alive(self.daemon.id()));
+        process::wait_until(2 * WAIT_TIMEOUT, || !process::alive(self.daemon.id()));
         let ended = self.daemon.try_wait()?;
         ensure!(ended.is_some_and(|status| status.success()), "mariadbd did not stop well: {ended:?}\n{}", self.log());
         Ok(())

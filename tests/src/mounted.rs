@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail, ensure};
 
 use crate::disk::{Disk, run};
-use crate::process::{self, PATIENCE};
+use crate::process::{self, WAIT_TIMEOUT};
 use crate::tools;
 
 /// Set in a process that has its own namespace already.
@@ -173,7 +173,7 @@ impl Mounted {
     fn unmount(&self) -> Result<()> {
         // A process that was just killed may still have files open.
         let mut last = None;
-        process::wait_until(PATIENCE, || {
+        process::wait_until(WAIT_TIMEOUT, || {
             last = self.bounded(|| run("umount", &[self.path.as_os_str()])).err();
             last.is_none()
         });

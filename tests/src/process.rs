@@ -10,7 +10,9 @@ pub use rustix::process::Signal;
 use rustix::process::{Pid, kill_process};
 
 /// The timeout for operations that normally take seconds. It allows for a heavily loaded machine.
-pub const PATIENCE: Duration = Duration::from_secs(90);
+pub const WAIT_TIMEOUT: Duration = Duration::from_secs(90);
+/// The released name of [`WAIT_TIMEOUT`].
+pub const PATIENCE: Duration = WAIT_TIMEOUT;
 
 /// A command that is killed when the test process dies, even by Ctrl-C or SIGKILL.
 pub fn bound(program: impl AsRef<std::ffi::OsStr>) -> Command {

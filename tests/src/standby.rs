@@ -10,7 +10,7 @@ use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
 use crate::cluster::Cluster;
-use crate::process::{self, PATIENCE, Signal};
+use crate::process::{self, Signal, WAIT_TIMEOUT};
 use crate::runner::leave_evidence;
 
 /// A command that runs until it is stopped. Dropping it sends SIGKILL.
@@ -63,11 +63,11 @@ fn wait_for(command: &mut Command, workers: &[Worker], is_done: impl Fn(&Value) 
     let started = Instant::now();
     loop {
         workers.iter().try_for_each(Worker::expect_running)?;
-        let result = process::run(command, PATIENCE);
+        let result = process::run(command, WAIT_TIMEOUT);
         if result.as_ref().is_ok_and(|text| serde_json::from_str::<Value>(text).is_ok_and(|json| is_done(&json))) {
             return Ok(());
         }
-        ensure!(started.elapsed() < PATIENCE, "{command:?} still gives {result:?}");
+        ensure!(started.elapsed() < WAIT_TIMEOUT, "{command:?} still gives {result:?}");
         sleep(Duration::from_millis(200));
     }
 }

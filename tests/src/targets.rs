@@ -6,7 +6,7 @@ use ballast_rpc::tls::Role;
 use ballast_rpc::{Endpoint, control};
 
 use crate::cluster::Cluster;
-use crate::process::{self, PATIENCE, Signal};
+use crate::process::{self, Signal, WAIT_TIMEOUT};
 
 /// A target process, with regard to one volume.
 pub struct Target {
@@ -23,7 +23,7 @@ impl Target {
     pub fn status(&self) -> Result<TargetVolumeStatus> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let query = async |channel| control::target(channel).status(Empty {}).await;
-        let status = runtime.block_on(control::call(Role::Target, &self.control, PATIENCE, query))?;
+        let status = runtime.block_on(control::call(Role::Target, &self.control, WAIT_TIMEOUT, query))?;
         status.volumes.into_iter().find(|volume| volume.name == self.volume).context("the target lacks the volume")
     }
 }
@@ -40,7 +40,7 @@ impl Pair {
     /// Waits until one target serves the volume and the other stands by.
     pub fn find(cluster: &Cluster, volume: &str) -> Result<Self> {
         let mut found = Self::now(cluster, volume);
-        process::wait_until(PATIENCE, || {
+        process::wait_until(WAIT_TIMEOUT, || {
             if found.is_err() {
                 found = Self::now(cluster, volume);
             }
@@ -68,7 +68,10 @@ impl Pair {
     /// Waits for the serving target to exit. Returns whether it has handed the volume over, which leaves the
     /// successor as the owner. After any other exit, a standby waits for two seconds.
     pub fn wait_for_exit(&self) -> Result<bool> {
-        ensure!(process::wait_until(PATIENCE, || !process::alive(self.serving.pid)), "the old target does not exit");
+        ensure!(
+            process::wait_until(WAIT_TIMEOUT, || !process::alive(self.serving.pid)),
+            "the old target does not exit"
+        );
         Ok(self.standby.status().is_ok_and(|status| status.state != "standby"))
     }
 

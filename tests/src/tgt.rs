@@ -9,7 +9,7 @@ use anyhow::{Context, Result, bail};
 use tempfile::TempDir;
 
 use crate::cluster::own_portal;
-use crate::process::{self, PATIENCE};
+use crate::process::{self, WAIT_TIMEOUT};
 use crate::scratch;
 
 const IQN: &str = "iqn.2026-01.io.ballast.tests:tgt";
@@ -72,7 +72,10 @@ impl Tgt {
     }
 
     fn admin(&self, arguments: &[&str]) -> Result<String> {
-        process::run(Command::new("tgtadm").args(["-C", &self.control(), "--lld", "iscsi"]).args(arguments), PATIENCE)
+        process::run(
+            Command::new("tgtadm").args(["-C", &self.control(), "--lld", "iscsi"]).args(arguments),
+            WAIT_TIMEOUT,
+        )
     }
 
     /// Starts the daemon (again).
@@ -88,7 +91,7 @@ impl Tgt {
         command.args(["-f", "-C", &self.control(), "--iscsi", &format!("portal={}", self.portal)]);
         let log = File::create(self.dir.path().join("tgtd.log"))?;
         self.daemon = Some(command.stdout(log.try_clone()?).stderr(log).spawn()?);
-        if !process::wait_until(PATIENCE, || self.admin(&["--mode", "target", "--op", "show"]).is_ok()) {
+        if !process::wait_until(WAIT_TIMEOUT, || self.admin(&["--mode", "target", "--op", "show"]).is_ok()) {
             bail!("tgtd does not answer\n{}", process::tail(&self.dir.path().join("tgtd.log"), 20));
         }
         for portal in &self.more_portals {

@@ -100,7 +100,7 @@ fn has_iscsi_driver(program: &Path, modules: Option<&Path>) -> Result<bool> {
     let mut probe = command.stdout(Stdio::null()).stderr(Stdio::null()).spawn()?;
     // Open until the probe has ended, so that it does not reconnect.
     let mut connection = None;
-    process::wait_until(process::PATIENCE, || {
+    process::wait_until(process::WAIT_TIMEOUT, || {
         connection = listener.accept().ok();
         connection.is_some() || !matches!(probe.try_wait(), Ok(None))
     });
@@ -152,7 +152,7 @@ fn compile(name: &str, sources: &[&str], headers: &[&str], flags: &[&str]) -> Re
     let mut compiler = Command::new("gcc");
     compiler.args(["-std=gnu11", "-O2", "-Wall", "-Wextra", "-Werror", "-o"]).arg(&temporary);
     compiler.args(sources.iter().map(|file| directory.join(file))).args(flags);
-    process::run(&mut compiler, process::PATIENCE).with_context(|| format!("cannot compile {name}"))?;
+    process::run(&mut compiler, process::WAIT_TIMEOUT).with_context(|| format!("cannot compile {name}"))?;
     fs::rename(&temporary, &out)?;
     Ok(out)
 }

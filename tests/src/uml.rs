@@ -24,7 +24,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 
-use crate::process::{self, PATIENCE};
+use crate::process::{self, WAIT_TIMEOUT};
 use crate::runner::leave_evidence;
 use crate::scratch;
 use crate::tools;
@@ -107,7 +107,7 @@ impl Drop for Network {
 }
 
 fn ip(arguments: &[&str]) -> Result<String> {
-    process::run(Command::new("ip").args(arguments), PATIENCE)
+    process::run(Command::new("ip").args(arguments), WAIT_TIMEOUT)
 }
 
 /// A running guest. Killed when dropped.
@@ -130,7 +130,7 @@ impl Guest {
         let init = directory.join("init");
         fs::write(directory.join("script"), script)?;
         fs::write(&init, format!("#!/bin/sh\nHERE={}\nMODULES={MODULES}\n{INIT}", directory.display()))?;
-        process::run(Command::new("chmod").arg("+x").arg(&init), PATIENCE)?;
+        process::run(Command::new("chmod").arg("+x").arg(&init), WAIT_TIMEOUT)?;
         let mut command = process::bound("ip");
         command.env("LD_PRELOAD", tools::own_library("wideregisters")?);
         command.args([
@@ -230,7 +230,7 @@ impl Guest {
             bail!("the guest's script failed\n{}", self.console_tail());
         }
         let mut ended = false;
-        process::wait_until(PATIENCE, || {
+        process::wait_until(WAIT_TIMEOUT, || {
             ended = matches!(self.child.try_wait(), Ok(Some(_)));
             ended
         });
@@ -246,7 +246,7 @@ impl Guest {
         self.kill();
         // Every guest process holds the console open, so EOF means that all have exited and released the disks.
         loop {
-            match self.console.recv_timeout(PATIENCE) {
+            match self.console.recv_timeout(WAIT_TIMEOUT) {
                 Ok(line) => self.seen.push(line),
                 Err(RecvTimeoutError::Disconnected) => break,
                 Err(RecvTimeoutError::Timeout) => bail!("processes of the guest outlive it"),

@@ -1,7 +1,7 @@
 //! A MariaDB whose files lie on a volume: under load targets and pools are killed, then the machine it runs on loses its power.
 //! After its recovery every row is there whose COMMIT was answered, once, and no other.
 //!
-//! `SOAK_SECONDS` (60) says for how long, `SOAK_SEED` which order (`src/strike.rs`); `tests/soak.sh` is the long form. The loss of
+//! `SOAK_SECONDS` (60) says for how long, `SOAK_SEED` which order (`src/injection.rs`); `tests/soak.sh` is the long form. The loss of
 //! power is honest ([`Mounted::cut`]): the initiator dies first, so what only caches knew is gone. The first test shows that.
 
 use std::fs::{self, File};
@@ -11,11 +11,11 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail, ensure};
 use ballast_tests::cluster::{Cluster, Options};
 use ballast_tests::disk::Disk;
+use ballast_tests::injection::Campaign;
 use ballast_tests::mariadb::{self, Ledger, Server};
 use ballast_tests::mounted::{self, Kind, Mounted};
-use ballast_tests::process::{self, PATIENCE};
+use ballast_tests::process::{self, WAIT_TIMEOUT};
 use ballast_tests::runner::{self, Outcome, TestResult};
-use ballast_tests::strike::Campaign;
 use ballast_tests::tgt::Tgt;
 use ballast_tests::{skip_if, tools};
 
@@ -47,7 +47,7 @@ fn rows_that_were_not_flushed_are_missed() -> TestResult {
     let server = Server::start(&data, &careless)?;
     let mut ledger = Ledger::create(&server, 1)?;
     let writer = ledger.write(&server)?;
-    writer.wait_progress(500, PATIENCE)?;
+    writer.wait_progress(500, WAIT_TIMEOUT)?;
     mounted.cut();
     drop(server);
     drop(mounted);
@@ -76,14 +76,14 @@ fn check_tables(server: &Server) -> Result<()> {
     Ok(())
 }
 
-/// It ends when its threads have no connection after 30 s, so nothing is struck before they do.
+/// It ends when its threads have no connection after 30 s, so no fault is injected before they do.
 fn sysbench(server: &Server, cluster: &Cluster) -> Result<Child> {
     let path = cluster.scratch().join("sysbench.log");
     let log = File::create(&path)?;
     let run = server.sysbench("run", TABLES, ROWS).stdout(log.try_clone()?).stderr(log).spawn();
     let mut run = run.context("cannot start sysbench")?;
     let started = || fs::read_to_string(&path).is_ok_and(|said| said.contains("Threads started!"));
-    if !process::wait_until(PATIENCE, started) {
+    if !process::wait_until(WAIT_TIMEOUT, started) {
         _ = run.kill();
         _ = run.wait();
         bail!("sysbench does not start\n{}", process::tail(&path, 20));
@@ -91,7 +91,7 @@ fn sysbench(server: &Server, cluster: &Cluster) -> Result<Child> {
     Ok(run)
 }
 
-/// A round: load and strikes, then the loss of power. Returns the longest time from one answered COMMIT to the next.
+/// A round: load and faults, then the loss of power. Returns the longest time from one answered COMMIT to the next.
 fn round(
     campaign: &mut Campaign,
     cluster: &mut Cluster,
@@ -102,10 +102,10 @@ fn round(
     let writer = ledger.write(&server)?;
     let mut load = sysbench(&server, cluster)?;
     for _ in 0..=campaign.random.below(3) {
-        writer.wait_progress(20, PATIENCE)?;
+        writer.wait_progress(20, WAIT_TIMEOUT)?;
         let what = campaign.choose();
-        campaign.strike(cluster, VOLUME, what)?;
-        writer.wait_progress(20, PATIENCE).with_context(|| campaign.place(what))?;
+        campaign.inject(cluster, VOLUME, what)?;
+        writer.wait_progress(20, WAIT_TIMEOUT).with_context(|| campaign.place(what))?;
         campaign.breathe();
     }
     if !matches!(load.try_wait(), Ok(None)) {
@@ -148,7 +148,7 @@ fn answered_rows_survive_kills_and_power_loss() -> TestResult {
     let mut server = Server::start(&data, &[])?;
     let mut ledger = Ledger::create(&server, campaign.seed())?;
     server.sql("CREATE DATABASE sbtest")?;
-    process::run(&mut server.sysbench("prepare", TABLES, ROWS), 2 * PATIENCE)?;
+    process::run(&mut server.sysbench("prepare", TABLES, ROWS), 2 * WAIT_TIMEOUT)?;
     let (mut rounds, mut longest) = (0, Duration::ZERO);
     while !campaign.is_over() {
         rounds += 1;

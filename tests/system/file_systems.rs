@@ -1,6 +1,6 @@
 //! ext4 and xfs side by side on two volumes, under fio with a checksum in every block, while targets and pools are killed.
 //!
-//! `SOAK_SECONDS` (60) says for how long, `SOAK_SEED` which order (`src/strike.rs`); `tests/soak.sh` is the long form. The way from
+//! `SOAK_SECONDS` (60) says for how long, `SOAK_SEED` which order (`src/injection.rs`); `tests/soak.sh` is the long form. The way from
 //! the file systems to the target is `src/mounted.rs`; the first test shows on a foreign target that it withstands a kill.
 
 use std::os::unix::fs::FileExt;
@@ -12,10 +12,10 @@ use std::time::Duration;
 use anyhow::{Context, Result, anyhow, ensure};
 use ballast_tests::cluster::{Cluster, Options};
 use ballast_tests::disk::Disk;
+use ballast_tests::injection::Campaign;
 use ballast_tests::mounted::{self, Kind, Mounted};
-use ballast_tests::process::{self, PATIENCE};
+use ballast_tests::process::{self, WAIT_TIMEOUT};
 use ballast_tests::runner::{self, Outcome, TestResult};
-use ballast_tests::strike::Campaign;
 use ballast_tests::tgt::Tgt;
 use ballast_tests::{skip_if, tools};
 use serde::Deserialize;
@@ -72,7 +72,8 @@ fn fio(mounted: &Mounted, pass: u64, options: &[&str]) -> Result<Duration> {
     let way: &[&str] =
         if pass % 2 == 1 { &["--ioengine=libaio", "--iodepth=8", "--direct=1"] } else { &["--ioengine=psync"] };
     command.arg(format!("--randseed={pass}")).arg("--directory").arg(directory(mounted, pass)).args(way).args(options);
-    let text = mounted.bounded(|| process::run(&mut command, 3 * PATIENCE)).with_context(|| format!("pass {pass}"))?;
+    let text =
+        mounted.bounded(|| process::run(&mut command, 3 * WAIT_TIMEOUT)).with_context(|| format!("pass {pass}"))?;
     let json = text.find('{').map_or("", |start| &text[start..]);
     let output: FioOutput = serde_json::from_str(json).with_context(|| format!("fio printed no such JSON:\n{text}"))?;
     let all = output.jobs.iter().flat_map(|job| [&job.read, &job.write, &job.sync]);
@@ -105,9 +106,9 @@ fn exercise_while(all: &[Mounted], meanwhile: impl FnOnce() -> Result<()>) -> Re
     let stop = AtomicBool::new(false);
     thread::scope(|scope| {
         let threads: Vec<_> = all.iter().map(|mounted| scope.spawn(|| exercise(mounted, &stop))).collect();
-        let struck = meanwhile();
+        let injected = meanwhile();
         stop.store(true, Ordering::Relaxed);
-        if struck.is_err() {
+        if injected.is_err() {
             all.iter().for_each(Mounted::cut);
         }
         let loads: Vec<Result<Load>> = threads
@@ -118,10 +119,10 @@ fn exercise_while(all: &[Mounted], meanwhile: impl FnOnce() -> Result<()>) -> Re
                 load.with_context(|| mounted.kind().name())
             })
             .collect();
-        // A file system that failed says more than the strike that waited for it.
-        match (struck, loads.into_iter().collect()) {
-            (Err(strike), Ok::<Vec<Load>, _>(_)) => Err(strike),
-            (Err(strike), Err(load)) => Err(load.context(format!("{strike:#}"))),
+        // A file system that failed says more than the fault that waited for it.
+        match (injected, loads.into_iter().collect()) {
+            (Err(fault), Ok::<Vec<Load>, _>(_)) => Err(fault),
+            (Err(fault), Err(load)) => Err(load.context(format!("{fault:#}"))),
             (Ok(()), loads) => loads,
         }
     })
@@ -157,12 +158,12 @@ fn the_way_withstands_a_killed_foreign_target() -> TestResult {
     let all = [Mounted::format(&url, Kind::Ext4)?];
     let loads = exercise_while(&all, || {
         for _ in 0..2 {
-            all[0].wait_progress(200, PATIENCE)?;
+            all[0].wait_progress(200, WAIT_TIMEOUT)?;
             tgt.kill()?;
             thread::sleep(Duration::from_secs(1));
             tgt.up()?;
         }
-        all[0].wait_progress(200, PATIENCE)
+        all[0].wait_progress(200, WAIT_TIMEOUT)
     })?;
     let [mounted] = all;
     mounted.close()?;
@@ -178,17 +179,17 @@ fn files_survive_kills() -> TestResult {
     let mut cluster = Cluster::start(Options::with_volumes(&VOLUMES.map(|(name, _)| (name, "512Mi"))))?;
     let urls = VOLUMES.map(|(name, _)| cluster.url(name));
     let all = [Mounted::format(&urls[0], VOLUMES[0].1)?, Mounted::format(&urls[1], VOLUMES[1].1)?];
-    let mut strikes = 0;
+    let mut faults = 0;
     let loads = exercise_while(&all, || {
         while !campaign.is_over() {
             let what = campaign.choose();
-            let (volume, _) = VOLUMES[strikes % VOLUMES.len()];
-            campaign.strike(&mut cluster, volume, what)?;
+            let (volume, _) = VOLUMES[faults % VOLUMES.len()];
+            campaign.inject(&mut cluster, volume, what)?;
             for mounted in &all {
-                mounted.wait_progress(100, PATIENCE).with_context(|| campaign.place(what))?;
+                mounted.wait_progress(100, WAIT_TIMEOUT).with_context(|| campaign.place(what))?;
             }
             campaign.breathe();
-            strikes += 1;
+            faults += 1;
         }
         Ok(())
     })
@@ -197,7 +198,7 @@ fn files_survive_kills() -> TestResult {
         let kind = mounted.kind();
         ensure!(load.passes > 0, "{}: not one pass", kind.name());
         println!(
-            "file_systems: {}: {} passes under {strikes} strikes, longest pause {} ms",
+            "file_systems: {}: {} passes under {faults} faults, longest pause {} ms",
             kind.name(),
             load.passes,
             load.longest.as_millis()

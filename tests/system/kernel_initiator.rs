@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use ballast_tests::cluster::{Cluster, Options, iqn};
-use ballast_tests::process::{PATIENCE, Signal, run, signal, wait_until};
+use ballast_tests::process::{Signal, WAIT_TIMEOUT, run, signal, wait_until};
 use ballast_tests::runner::{self, Outcome, TestResult};
 use ballast_tests::tgt::Tgt;
 use ballast_tests::uml::{self, Guest, Network};
@@ -44,23 +44,23 @@ fn boot(network: &Network, scratch: &Path, portals: &[SocketAddr], volumes: &[[&
     let volumes: Vec<String> = volumes.iter().map(|volume| volume.join("=")).collect();
     let script = format!("PORTALS=\"{}\"\nVOLUMES=\"{}\"\n{GUEST}", portals.join(" "), volumes.join(" "));
     let mut guest = Guest::boot(network, &script, &directory)?;
-    guest.wait_line("PHASE io", 2 * PATIENCE)?;
+    guest.wait_line("PHASE io", 2 * WAIT_TIMEOUT)?;
     Ok(guest)
 }
 
 /// Asks the guest how long its writes stood still since the last time, says it, and returns the seconds.
-fn report_pause(guest: &mut Guest, struck: &str) -> Result<f64> {
+fn report_pause(guest: &mut Guest, fault: &str) -> Result<f64> {
     let mut longest = 0.0_f64;
-    for pause in guest.ask("longest_pauses", PATIENCE)?.lines() {
+    for pause in guest.ask("longest_pauses", WAIT_TIMEOUT)?.lines() {
         longest = longest.max(pause.parse().with_context(|| format!("no number of seconds: {pause:?}"))?);
     }
     let remark = if longest < TOO_LONG { "" } else { " (LONG)" };
-    println!("{struck}: PAUSE longest {longest:.1} s{remark}");
+    println!("{fault}: PAUSE longest {longest:.1} s{remark}");
     Ok(longest)
 }
 
 /// Kills a process of the cluster, waits until all is whole again, and looks at the pause.
-fn strike(cluster: &mut Cluster, guest: &mut Guest, victim: &str) -> Result<()> {
+fn kill_and_recover(cluster: &mut Cluster, guest: &mut Guest, victim: &str) -> Result<()> {
     std::thread::sleep(Duration::from_secs(1));
     let pid = cluster.kill(victim)?;
     cluster.wait_replaced(victim, pid)?;
@@ -72,20 +72,20 @@ fn strike(cluster: &mut Cluster, guest: &mut Guest, victim: &str) -> Result<()> 
 
 /// The pool that holds a volume's leader.
 fn leader(cluster: &mut Cluster, volume: &str) -> Result<String> {
-    let status = cluster.wait_whole(PATIENCE)?;
+    let status = cluster.wait_whole(WAIT_TIMEOUT)?;
     let leader = status.volume(volume).and_then(|volume| volume.leader());
     leader.map(str::to_owned).with_context(|| format!("{volume} has no leader"))
 }
 
 /// Lets the guest look at what it has written, and end. It must have said all of `expected` by then.
 fn finish(mut guest: Guest, expected: &[&str]) -> Result<()> {
-    guest.ask("enough", PATIENCE)?;
-    let reconnects = guest.wait_line("RECONNECTS ", 4 * PATIENCE)?;
+    guest.ask("enough", WAIT_TIMEOUT)?;
+    let reconnects = guest.wait_line("RECONNECTS ", 4 * WAIT_TIMEOUT)?;
     ensure!(reconnects != "0", "the guest did not notice that its target died");
     for line in expected {
         ensure!(guest.has_said(line), "the guest did not say {line:?}");
     }
-    guest.finish(PATIENCE)
+    guest.finish(WAIT_TIMEOUT)
 }
 
 /// So that a failure of the next tests is Ballast's and not the guest's.
@@ -105,7 +105,7 @@ fn the_guest_works_on_a_foreign_target() -> TestResult {
 
 /// Makes a volume larger while it is in use.
 fn grow(cluster: &Cluster, volume: &str, size: &str) -> Result<()> {
-    run(&mut cluster.ballast(&["volume", "grow", volume, size])?, PATIENCE).map(drop)
+    run(&mut cluster.ballast(&["volume", "grow", volume, size])?, WAIT_TIMEOUT).map(drop)
 }
 
 fn file_systems_survive_killed_leaders_and_targets() -> TestResult {
@@ -120,9 +120,9 @@ fn file_systems_survive_killed_leaders_and_targets() -> TestResult {
     for round in 0..3 {
         for volume in ["files", "wide"] {
             let victim = leader(&mut cluster, volume)?;
-            strike(&mut cluster, &mut guest, &victim)?;
+            kill_and_recover(&mut cluster, &mut guest, &victim)?;
         }
-        strike(&mut cluster, &mut guest, "target")?;
+        kill_and_recover(&mut cluster, &mut guest, "target")?;
         if round == 0 {
             grow(&cluster, "files", "384Mi")?;
             grow(&cluster, "wide", "768Mi")?;
@@ -136,7 +136,7 @@ fn file_systems_survive_killed_leaders_and_targets() -> TestResult {
 
 /// Waits until the guest has so many active paths, and returns what `multipath -ll` says then.
 fn wait_for_paths(guest: &mut Guest, count: u32) -> Result<String> {
-    guest.ask(&format!("wait_for_paths {count}"), 2 * PATIENCE)
+    guest.ask(&format!("wait_for_paths {count}"), 2 * WAIT_TIMEOUT)
 }
 
 /// Pulls the second of the guest's two cables, and puts it in again when the volume has gone on without it. The pause is the
@@ -159,17 +159,17 @@ fn two_paths_survive_killed_targets_and_a_cut_cable() -> TestResult {
     options.network = Some(network.name().to_owned());
     let mut cluster = Cluster::start(options)?;
     let mut guest = boot(&network, cluster.scratch(), &portals, &[[&iqn("shared"), "ext4", "None"]])?;
-    let listed = guest.ask(&format!("iscsiadm -m discovery -t sendtargets -p {}", portals[0]), PATIENCE)?;
+    let listed = guest.ask(&format!("iscsiadm -m discovery -t sendtargets -p {}", portals[0]), WAIT_TIMEOUT)?;
     for portal in portals {
         ensure!(listed.contains(&portal.to_string()), "discovery does not tell of {portal}:\n{listed}");
     }
     println!("before:\n{}", wait_for_paths(&mut guest, 2)?);
     let victim = leader(&mut cluster, "shared")?;
-    strike(&mut cluster, &mut guest, &victim)?;
-    strike(&mut cluster, &mut guest, "target")?;
+    kill_and_recover(&mut cluster, &mut guest, &victim)?;
+    kill_and_recover(&mut cluster, &mut guest, "target")?;
     wait_for_paths(&mut guest, 2)?;
     cut_a_cable(&network, &mut guest)?;
-    strike(&mut cluster, &mut guest, "target")?;
+    kill_and_recover(&mut cluster, &mut guest, "target")?;
     println!("after:\n{}", wait_for_paths(&mut guest, 2)?);
     finish(guest, &[])?;
     cluster.stop()?;
@@ -180,7 +180,8 @@ fn two_paths_survive_killed_targets_and_a_cut_cable() -> TestResult {
 /// Whether this one of two targets serves the volumes.
 fn serves(cluster: &Cluster, name: &str) -> Result<bool> {
     let control = format!("unix:{}/run/{name}.sock", cluster.data_dir().display());
-    let said = run(&mut cluster.ballast(&["volume", "stats", "--output", "json", "--target", &control])?, PATIENCE)?;
+    let said =
+        run(&mut cluster.ballast(&["volume", "stats", "--output", "json", "--target", &control])?, WAIT_TIMEOUT)?;
     let volumes: serde_json::Value = serde_json::from_str(&said).with_context(|| said.clone())?;
     Ok(volumes[0]["kinds"].as_array().is_some_and(|kinds| !kinds.is_empty()))
 }
@@ -202,7 +203,7 @@ fn a_target_that_stands_by_takes_over() -> TestResult {
     };
     let first = epoch(&cluster)?;
     for victim in ["target", "standby", "target", "standby"] {
-        strike(&mut cluster, &mut guest, victim)?;
+        kill_and_recover(&mut cluster, &mut guest, victim)?;
     }
     // At least one of the two served at any time, and both were killed twice.
     let takeovers = epoch(&cluster)? - first;
@@ -210,16 +211,16 @@ fn a_target_that_stands_by_takes_over() -> TestResult {
 
     // A process that stands still closes no connection. Only of the first one: the initiator comes back to the second's address.
     while !serves(&cluster, "target")? {
-        strike(&mut cluster, &mut guest, "standby")?;
+        kill_and_recover(&mut cluster, &mut guest, "standby")?;
     }
     let pid = cluster.status()?.pid("target").context("the target does not run")?;
     let before = epoch(&cluster)?;
     signal(pid, Signal::STOP);
-    let taken = wait_until(PATIENCE, || epoch(&cluster).is_ok_and(|now| now > before));
+    let taken = wait_until(WAIT_TIMEOUT, || epoch(&cluster).is_ok_and(|now| now > before));
     ensure!(taken, "nobody takes over from a target that stands still");
     report_pause(&mut guest, "target frozen")?;
     signal(pid, Signal::CONT);
-    let gave_way = wait_until(PATIENCE, || serves(&cluster, "target").is_ok_and(|serves| !serves));
+    let gave_way = wait_until(WAIT_TIMEOUT, || serves(&cluster, "target").is_ok_and(|serves| !serves));
     ensure!(gave_way, "the target goes on as if nothing had been");
     finish(guest, &[])?;
     cluster.stop()?;

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, ensure};
 use ballast_api::{Frontend, nvme};
 use ballast_tests::cluster::{Cluster, Options};
-use ballast_tests::process::{PATIENCE, Signal, run, run_any, signal, wait_until};
+use ballast_tests::process::{Signal, WAIT_TIMEOUT, run, run_any, signal, wait_until};
 use ballast_tests::runner::{self, Outcome, TestResult};
 use ballast_tests::targets::{Pair, Target};
 use ballast_tests::uml::{self, Guest, Network};
@@ -29,7 +29,7 @@ fn main() -> ExitCode {
 
 fn modules() -> Result<String> {
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../scripts/uml-nvme.sh");
-    Ok(run(Command::new(script).arg("--cached"), PATIENCE)?.trim().to_owned())
+    Ok(run(Command::new(script).arg("--cached"), WAIT_TIMEOUT)?.trim().to_owned())
 }
 
 fn lacking() -> Option<String> {
@@ -53,7 +53,7 @@ impl Host {
     }
 
     fn run(&mut self, step: &str) -> Result<String> {
-        self.guest.ask(step, 2 * PATIENCE).with_context(|| format!("in the guest: {step}"))
+        self.guest.ask(step, 2 * WAIT_TIMEOUT).with_context(|| format!("in the guest: {step}"))
     }
 
     fn report_pause(&mut self, event: &str) -> Result<()> {
@@ -82,7 +82,7 @@ impl Drop for Host {
     /// The guest ends with its dmesg and processes, which a failed test prints as part of the console.
     fn drop(&mut self) {
         if fs::write(self.directory.join("end"), "").is_ok() {
-            _ = self.guest.wait_line("GUEST-END ", PATIENCE);
+            _ = self.guest.wait_line("GUEST-END ", WAIT_TIMEOUT);
         }
     }
 }
@@ -98,7 +98,7 @@ fn options(network: &Network) -> Options {
 }
 
 fn ballast(cluster: &Cluster, line: &str) -> Result<String> {
-    run(&mut cluster.ballast(&Vec::from_iter(line.split(' ')))?, PATIENCE)
+    run(&mut cluster.ballast(&Vec::from_iter(line.split(' ')))?, WAIT_TIMEOUT)
 }
 
 /// So that a failure of the campaign over NVMe/TCP is Ballast's, and not the client's.
@@ -134,9 +134,12 @@ fn ext4_survives_growth_a_reset_and_a_killed_target() -> TestResult {
     host.run("finish_load")?;
 
     let mut change = cluster.ballast(&["volume", "set", VOLUME, "--protocol", "iscsi"])?;
-    ensure!(!run_any(&mut change, PATIENCE)?.status.success(), "the protocol changed under a host");
+    ensure!(!run_any(&mut change, WAIT_TIMEOUT)?.status.success(), "the protocol changed under a host");
     host.run("disconnect")?;
-    ensure!(wait_until(PATIENCE, || run(&mut change, PATIENCE).is_ok()), "the unused volume keeps its protocol");
+    ensure!(
+        wait_until(WAIT_TIMEOUT, || run(&mut change, WAIT_TIMEOUT).is_ok()),
+        "the unused volume keeps its protocol"
+    );
     host.run("refused")?;
     cluster.stop()?;
     cluster.inspect_pools()?;
@@ -207,7 +210,7 @@ fn targets_hand_a_volume_over_under_load() -> TestResult {
     let pair = host.wait_for_paths(&cluster)?;
     host.run("finish_load")?;
     let has_no_extra = |target: &Target| target.status().is_ok_and(|status| status.sessions <= 1);
-    let is_clean = wait_until(PATIENCE, || has_no_extra(&pair.serving) && has_no_extra(&pair.standby));
+    let is_clean = wait_until(WAIT_TIMEOUT, || has_no_extra(&pair.serving) && has_no_extra(&pair.standby));
     ensure!(is_clean, "a target has kept an old controller");
     let began = Instant::now();
     cluster.stop()?;

@@ -1,16 +1,16 @@
 //! Everything that can die is killed at random under a load that knows what every sector must hold.
 //!
-//! `KILL_SECONDS` (60) says for how long, `KILL_SEED` which order (`src/strike.rs`).
+//! `KILL_SECONDS` (60) says for how long, `KILL_SEED` which order (`src/injection.rs`).
 
 use std::collections::BTreeMap;
 use std::process::ExitCode;
 
 use anyhow::{Context, ensure};
 use ballast_tests::cluster::{Cluster, Options};
+use ballast_tests::injection::{Campaign, ProcessFault};
 use ballast_tests::load::{CheckedLoad, LoadOptions, Report, verify_again};
-use ballast_tests::process::PATIENCE;
+use ballast_tests::process::WAIT_TIMEOUT;
 use ballast_tests::runner::{self, Outcome, TestResult};
-use ballast_tests::strike::{Campaign, Strike};
 use ballast_tests::{skip_if, tools};
 
 const SPAN: u64 = 128 << 20;
@@ -38,13 +38,13 @@ fn answered_writes_survive_kills() -> TestResult {
     let mut cluster = Cluster::start(Options::with_volumes(&[(VOLUME, "256Mi")]))?;
     let options = LoadOptions::new(cluster.url(VOLUME), campaign.seed(), SPAN, cluster.scratch());
     let mut load = CheckedLoad::start(&options)?;
-    let mut pauses: BTreeMap<Strike, Vec<f64>> = BTreeMap::new();
+    let mut pauses: BTreeMap<ProcessFault, Vec<f64>> = BTreeMap::new();
     while !campaign.is_over() {
-        load.wait_progress(500, PATIENCE)?;
+        load.wait_progress(500, WAIT_TIMEOUT)?;
         load.mark()?;
         let what = campaign.choose();
-        campaign.strike(&mut cluster, VOLUME, what)?;
-        let report = load.wait_progress(200, PATIENCE).with_context(|| campaign.place(what))?;
+        campaign.inject(&mut cluster, VOLUME, what)?;
+        let report = load.wait_progress(200, WAIT_TIMEOUT).with_context(|| campaign.place(what))?;
         if let Err(fault) = report.expect_clean() {
             return Err(fault.context(diagnose(&cluster, load)).context(campaign.place(what)));
         }
@@ -82,7 +82,7 @@ fn a_foreign_write_is_noticed() -> TestResult {
     let mut cluster = Cluster::start(Options::with_volumes(&[(VOLUME, "64Mi")]))?;
     let options = LoadOptions { depth: 8, ..LoadOptions::new(cluster.url(VOLUME), 1, 16 << 20, cluster.scratch()) };
     let mut load = CheckedLoad::start(&options)?;
-    load.wait_progress(2000, PATIENCE)?;
+    load.wait_progress(2000, WAIT_TIMEOUT)?;
     load.pause()?;
     load.finish()?.expect_clean()?;
     ballast_tests::bench::random_writes(&cluster.url(VOLUME), 16 << 20, 1, 1)?;

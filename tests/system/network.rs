@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use ballast_tests::lan::{Fault, Lan, TARGET};
 use ballast_tests::load::{CheckedLoad, LoadOptions};
-use ballast_tests::process::PATIENCE;
+use ballast_tests::process::WAIT_TIMEOUT;
 use ballast_tests::runner::{self, Outcome, TestResult};
 use ballast_tests::skip_if;
 
@@ -39,7 +39,7 @@ fn io_continues_beside_each_partial_network_fault() -> TestResult {
     for fault in faults {
         let fault = fault(lan.wait_healthy()?);
         lan.inject(fault)?;
-        load.wait_progress(PROGRESS, PATIENCE).with_context(|| format!("{fault:?}"))?;
+        load.wait_progress(PROGRESS, WAIT_TIMEOUT).with_context(|| format!("{fault:?}"))?;
         load.pause()?;
         lan.heal()?;
         lan.wait_healthy()?;
@@ -55,7 +55,7 @@ fn the_leader_leaves_a_slow_disk() -> TestResult {
     lan.slow_down(slow, Duration::from_millis(900))?;
     lan.wait_until("the slow pool is named", || lan.metric(slow, "ballast_pool_slow") == Some(1.0))?;
     lan.wait_until("the leader has moved", || lan.metric(slow, "ballast_replica_leader") == Some(0.0))?;
-    load.wait_progress(PROGRESS, PATIENCE)?;
+    load.wait_progress(PROGRESS, WAIT_TIMEOUT)?;
     ensure!(lan.metric(slow, "ballast_replica_leader") == Some(0.0), "the leader has moved back");
     lan.heal()?;
     lan.wait_healthy()?;

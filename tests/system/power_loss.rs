@@ -10,7 +10,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, Result};
 use ballast_test_support::Rng;
-use ballast_tests::process::PATIENCE;
+use ballast_tests::process::WAIT_TIMEOUT;
 use ballast_tests::runner::{self, Outcome, TestResult};
 use ballast_tests::uml::{self, Guest, Network};
 use ballast_tests::{scratch, skip_if, tools};
@@ -52,12 +52,12 @@ fn survive(prepare: &str, device: &str) -> TestResult {
         let before = durable.map_or(String::new(), |number| number.to_string());
         let script = format!("{prepare}\n{} {device} {before} 2>&1 || fail the pool", program.display());
         let mut guest = boot(&network, &script, scratch.path(), round, &disk)?;
-        let checked = guest.wait_line("CHECKED ", PATIENCE)?;
+        let checked = guest.wait_line("CHECKED ", WAIT_TIMEOUT)?;
         if round == ROUNDS {
             println!("power_loss: {checked} writes, {ROUNDS} times without power");
             break;
         }
-        guest.wait_line("DURABLE ", PATIENCE)?;
+        guest.wait_line("DURABLE ", WAIT_TIMEOUT)?;
         std::thread::sleep(Duration::from_millis(500 + random.below(3000)));
         let last = guest.cut_power("DURABLE ")?;
         durable = Some(last.parse().with_context(|| format!("no number: {last:?}"))?);

@@ -9,7 +9,7 @@ use ballast_test_support::Rng;
 use ballast_tests::cluster::{Cluster, Options, iqn};
 use ballast_tests::initiator;
 use ballast_tests::load::{CheckedLoad, LoadOptions};
-use ballast_tests::process::{self, PATIENCE, Signal};
+use ballast_tests::process::{self, Signal, WAIT_TIMEOUT};
 use ballast_tests::runner::{self, Outcome, TestResult};
 use ballast_tests::status::Volume;
 use ballast_tests::{skip_if, tools};
@@ -59,7 +59,7 @@ fn a_load_survives_requests_to_log_out() -> TestResult {
     let mut cluster = Cluster::start(Options::with_volumes(&[("v", "16Mi")]))?;
     let mut load = CheckedLoad::start(&LoadOptions::new(cluster.url("v"), 1, 8 << 20, cluster.scratch()))?;
     for _ in 0..3 {
-        load.wait_progress(200, PATIENCE)?;
+        load.wait_progress(200, WAIT_TIMEOUT)?;
         let pid = cluster.status()?.pid("target").context("the target does not run")?;
         process::signal(pid, Signal::TERM);
         cluster.wait_replaced("target", pid)?;
@@ -100,7 +100,7 @@ fn a_second_up_is_refused() -> TestResult {
     let mut cluster = Cluster::start(Options::with_volumes(&[("demo", "32Mi")]))?;
     let pids = |cluster: &Cluster| cluster.status().map(|s| s.processes.iter().map(|p| p.pid).collect::<Vec<_>>());
     let before = pids(&cluster)?;
-    let second = process::run_any(&mut cluster.up_command()?, PATIENCE)?;
+    let second = process::run_any(&mut cluster.up_command()?, WAIT_TIMEOUT)?;
     let said = String::from_utf8_lossy(&second.stderr).into_owned();
     ensure!(!second.status.success(), "a second `ballast up` on the same directory was not refused");
     let directory = cluster.data_dir();
@@ -120,14 +120,14 @@ fn a_pool_grows_in_use() -> TestResult {
         Ok::<_, anyhow::Error>(pool.capacity_bytes.unwrap_or(0))
     };
     let before = bytes(&cluster)?;
-    process::run(&mut cluster.ballast(&["pool", "grow", "pool-0", "--size", "1Gi"])?, PATIENCE)?;
+    process::run(&mut cluster.ballast(&["pool", "grow", "pool-0", "--size", "1Gi"])?, WAIT_TIMEOUT)?;
     let grown = bytes(&cluster)?;
     ensure!(grown > before + (900 << 20), "pool-0 had {before} bytes and has {grown}");
     let file = random_file(&cluster, 4, 64 * MIB)?;
     initiator::write_file(&file, &cluster.url("demo"))?;
     let killed = cluster.kill("pool-0")?;
     cluster.wait_replaced("pool-0", killed)?;
-    cluster.wait_whole(PATIENCE)?;
+    cluster.wait_whole(WAIT_TIMEOUT)?;
     initiator::expect_same(&file, &cluster.url("demo"), cluster.scratch())?;
     cluster.stop()?;
     cluster.inspect_pools()?;
@@ -139,20 +139,20 @@ fn a_pool_grows_in_use() -> TestResult {
 }
 
 fn volumes(cluster: &Cluster) -> Result<Vec<Volume>> {
-    let text = process::run(&mut cluster.ballast(&["volume", "list", "--output", "json"])?, PATIENCE)?;
+    let text = process::run(&mut cluster.ballast(&["volume", "list", "--output", "json"])?, WAIT_TIMEOUT)?;
     Ok(serde_json::from_str(&text)?)
 }
 
 fn volumes_come_and_go() -> TestResult {
     skip_if!(lacking());
     let mut cluster = Cluster::start(Options::with_volumes(&[("stays", "32Mi")]))?;
-    process::run(&mut cluster.ballast(&["volume", "create", "guest", "48Mi"])?, PATIENCE)?;
-    let twice = process::run_any(&mut cluster.ballast(&["volume", "create", "guest", "48Mi"])?, PATIENCE)?;
+    process::run(&mut cluster.ballast(&["volume", "create", "guest", "48Mi"])?, WAIT_TIMEOUT)?;
+    let twice = process::run_any(&mut cluster.ballast(&["volume", "create", "guest", "48Mi"])?, WAIT_TIMEOUT)?;
     ensure!(!twice.status.success(), "the same volume was created twice");
     let listed = volumes(&cluster)?;
     let guest = listed.iter().find(|volume| volume.name == "guest");
     ensure!(guest.is_some_and(|volume| volume.iqn == iqn("guest") && volume.size_bytes == 48 << 20), "{listed:?}");
-    cluster.wait_whole(PATIENCE)?;
+    cluster.wait_whole(WAIT_TIMEOUT)?;
     let listing = initiator::list(cluster.portal())?;
     ensure!(listing.contains(&iqn("guest")), "a new volume is not served:\n{listing}");
 
@@ -162,7 +162,7 @@ fn volumes_come_and_go() -> TestResult {
     cluster.up()?;
     initiator::expect_same(&file, &cluster.url("guest"), cluster.scratch())?;
 
-    process::run(&mut cluster.ballast(&["volume", "delete", "guest", "--yes"])?, PATIENCE)?;
+    process::run(&mut cluster.ballast(&["volume", "delete", "guest", "--yes"])?, WAIT_TIMEOUT)?;
     for round in ["after its deletion", "after a restart"] {
         let names: Vec<String> = volumes(&cluster)?.into_iter().map(|volume| volume.name).collect();
         ensure!(names == ["stays"], "{round}: {names:?}");
@@ -172,8 +172,8 @@ fn volumes_come_and_go() -> TestResult {
         cluster.up()?;
     }
     // Its name is free again, and nothing of what was in it shows.
-    process::run(&mut cluster.ballast(&["volume", "create", "guest", "48Mi"])?, PATIENCE)?;
-    cluster.wait_whole(PATIENCE)?;
+    process::run(&mut cluster.ballast(&["volume", "create", "guest", "48Mi"])?, WAIT_TIMEOUT)?;
+    cluster.wait_whole(WAIT_TIMEOUT)?;
     let empty = cluster.scratch().join("empty.img");
     fs::File::create(&empty)?.set_len(48 << 20)?;
     initiator::expect_same(&empty, &cluster.url("guest"), cluster.scratch())?;

@@ -8,7 +8,7 @@ use std::process::ExitCode;
 use anyhow::{Result, bail, ensure};
 use ballast_test_support::Rng;
 use ballast_tests::cluster::{Cluster, Options};
-use ballast_tests::process::{self, PATIENCE};
+use ballast_tests::process::{self, WAIT_TIMEOUT};
 use ballast_tests::runner::{self, Outcome, TestResult};
 use ballast_tests::{initiator, skip_if, tools};
 
@@ -34,7 +34,7 @@ fn next_image(directory: &Path, image: &mut [u8], seed: u64) -> Result<PathBuf> 
 
 /// `ballast volume ...`
 fn volume(cluster: &Cluster, arguments: &[&str]) -> Result<String> {
-    process::run(&mut cluster.ballast(&[&["volume"], arguments].concat())?, PATIENCE)
+    process::run(&mut cluster.ballast(&[&["volume"], arguments].concat())?, WAIT_TIMEOUT)
 }
 
 fn snapshots_and_clones() -> TestResult {

@@ -9,7 +9,7 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use ballast_tests::data_digest::DataDigests;
 use ballast_tests::load::{CheckedLoad, LoadOptions, verify_again};
-use ballast_tests::process::PATIENCE;
+use ballast_tests::process::WAIT_TIMEOUT;
 use ballast_tests::runner::{self, Outcome, TestResult};
 use ballast_tests::skip_if;
 use ballast_tests::tgt::Tgt;
@@ -42,12 +42,12 @@ fn checked_load_survives_the_death_of_its_target() -> TestResult {
     let options = options(&tgt, 11);
     let mut load = CheckedLoad::start(&options)?;
     for _ in 0..3 {
-        load.wait_progress(2000, PATIENCE)?;
+        load.wait_progress(2000, WAIT_TIMEOUT)?;
         load.mark()?;
         tgt.kill()?;
         std::thread::sleep(Duration::from_millis(300));
         tgt.up()?;
-        let report = load.wait_progress(2000, PATIENCE)?;
+        let report = load.wait_progress(2000, WAIT_TIMEOUT)?;
         ensure!(report.gap_since_mark_ms >= 300.0, "the gap of the dead target was not seen: {report:?}");
     }
     load.pause()?;
@@ -65,7 +65,7 @@ fn after_damage(seed: u64, damage: impl FnOnce(&File) -> Result<()>) -> Result<b
     let tgt = Tgt::start(SPAN, None, None)?;
     let options = options(&tgt, seed);
     let mut load = CheckedLoad::start(&options)?;
-    load.wait_progress(20_000, PATIENCE)?;
+    load.wait_progress(20_000, WAIT_TIMEOUT)?;
     load.pause()?;
     load.finish()?.expect_clean()?;
     damage(&File::options().read(true).write(true).open(tgt.file())?)?;
@@ -118,13 +118,13 @@ fn stale_sector_is_found() -> Result<()> {
     let tgt = Tgt::start(SPAN, None, None)?;
     let options = options(&tgt, 5);
     let mut load = CheckedLoad::start(&options)?;
-    load.wait_progress(20_000, PATIENCE)?;
+    load.wait_progress(20_000, WAIT_TIMEOUT)?;
     load.pause()?;
     let file = File::options().read(true).write(true).open(tgt.file())?;
     // The hot part of the span (its first thirty-second) is overwritten all the time.
     let (lba, old) = written_sector(&file, 0)?;
     load.resume()?;
-    load.wait_progress(40_000, PATIENCE)?;
+    load.wait_progress(40_000, WAIT_TIMEOUT)?;
     load.pause()?;
     let mut now = vec![0; SECTOR as usize];
     file.read_exact_at(&mut now, lba * SECTOR)?;
@@ -153,7 +153,7 @@ fn data_digests_of_the_relay_are_those_of_others() -> TestResult {
     let relay = DataDigests::before(tgt.portal())?;
     let url = format!("iscsi://{}/{}/1", relay.address(), tgt.iqn());
     let mut load = CheckedLoad::start(&LoadOptions { url, ..options(&tgt, 6) })?;
-    load.wait_progress(2000, PATIENCE)?;
+    load.wait_progress(2000, WAIT_TIMEOUT)?;
     load.pause()?;
     load.verify_all()?;
     let report = load.finish()?;

@@ -10,7 +10,7 @@ use ballast_test_support::Rng;
 use ballast_tests::cluster::{Cluster, Options, iqn};
 use ballast_tests::disk;
 use ballast_tests::initiator;
-use ballast_tests::process::{self, PATIENCE};
+use ballast_tests::process::{self, WAIT_TIMEOUT};
 use ballast_tests::runner::{self, Outcome, TestResult};
 use ballast_tests::{skip_if, tools};
 
@@ -58,7 +58,7 @@ fn file_system_image(directory: &Path, size: u64) -> Result<PathBuf> {
     let image = directory.join("files.img");
     File::create(&image)?.set_len(size)?;
     let mkfs = tools::find("mkfs.ext4").unwrap_or_default();
-    process::run(Command::new(mkfs).args(["-q", "-F", "-d"]).arg(&tree).arg(&image), PATIENCE)?;
+    process::run(Command::new(mkfs).args(["-q", "-F", "-d"]).arg(&tree).arg(&image), WAIT_TIMEOUT)?;
     Ok(image)
 }
 
@@ -143,7 +143,7 @@ fn a_volume_outlives_a_disk() -> TestResult {
         let is_degraded = status.volume("files").is_some_and(|volume| volume.state == "Degraded");
         (is_degraded && pool.state == "Offline").then_some(())
     };
-    ensure!(process::wait_until(PATIENCE, || is_told().is_some()), "the status does not tell of it");
+    ensure!(process::wait_until(WAIT_TIMEOUT, || is_told().is_some()), "the status does not tell of it");
     cluster.stop()?;
     Ok(Outcome::Passed)
 }

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use ballast_tests::bench;
 use ballast_tests::cluster::{Cluster, Options};
-use ballast_tests::process::{self, PATIENCE};
+use ballast_tests::process::{self, WAIT_TIMEOUT};
 use ballast_tests::runner::{self, Outcome, TestResult};
 use ballast_tests::status::Pool;
 use ballast_tests::{skip_if, tools};
@@ -55,9 +55,9 @@ fn written(cluster: &Cluster) -> Result<Vec<Written>> {
 
 /// Waits until no pool writes any more: the slowest replica has caught up, and nothing is being prepared.
 fn settled(cluster: &mut Cluster) -> Result<Vec<Written>> {
-    cluster.wait_whole(PATIENCE)?;
+    cluster.wait_whole(WAIT_TIMEOUT)?;
     let (begun, mut last) = (Instant::now(), written(cluster)?);
-    while begun.elapsed() < PATIENCE {
+    while begun.elapsed() < WAIT_TIMEOUT {
         std::thread::sleep(Duration::from_millis(500));
         let now = written(cluster)?;
         if now.iter().map(|pool| pool.kernel).eq(last.iter().map(|pool| pool.kernel)) {
@@ -65,7 +65,7 @@ fn settled(cluster: &mut Cluster) -> Result<Vec<Written>> {
         }
         last = now;
     }
-    anyhow::bail!("the pools still write {} s after the load ended", PATIENCE.as_secs())
+    anyhow::bail!("the pools still write {} s after the load ended", WAIT_TIMEOUT.as_secs())
 }
 
 fn measure(cluster: &mut Cluster, depth: u32, ops: u64, bound: f64) -> Result<()> {

@@ -154,7 +154,7 @@ fn run(seed: u64, bug: Option<&str>) -> Result<String> {
 }
 
 fn summary(child: &mut Command) -> Result<String> {
-    let output = process::run_any(child, process::PATIENCE)?;
+    let output = process::run_any(child, process::WAIT_TIMEOUT)?;
     let text = String::from_utf8_lossy(&output.stdout).into_owned();
     ensure!(output.status.success(), "{text}");
     Ok(text)
@@ -312,7 +312,7 @@ fn rewinds_match_the_recorded_history() -> TestResult {
 fn idle_groups_go_quiet_and_fail_over() -> TestResult {
     let mut summaries = String::new();
     for seed in 0..12 {
-        let output = process::run_any(child(seed, None)?.env(IDLE, "1"), process::PATIENCE)?;
+        let output = process::run_any(child(seed, None)?.env(IDLE, "1"), process::WAIT_TIMEOUT)?;
         let text = String::from_utf8_lossy(&output.stdout);
         ensure!(output.status.success(), "{IDLE}=1 SIM_SEED={seed}: {text}");
         summaries.push_str(&text);

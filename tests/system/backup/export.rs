@@ -6,7 +6,7 @@ use std::process::{Child, Command, Stdio};
 
 use anyhow::{Context as _, Result, ensure};
 use ballast_tests::cluster::{Cluster, Options};
-use ballast_tests::process::{self, PATIENCE};
+use ballast_tests::process::{self, WAIT_TIMEOUT};
 use ballast_tests::runner::{Outcome, TestResult};
 use ballast_tests::skip_if;
 
@@ -38,8 +38,8 @@ pub(crate) fn an_export_shows_one_instant_and_leaves_no_snapshot() -> TestResult
     drop(export.stdout.take());
     ensure!(!export.wait()?.success(), "a closed pipe counts as success");
     let (mut export, _) = stalled(&cluster)?;
-    process::run(Command::new("sh").args(["-c", &format!("kill {}", export.id())]), PATIENCE)?;
-    ensure!(process::wait_until(PATIENCE, || matches!(export.try_wait(), Ok(Some(_)))), "SIGTERM is ignored");
+    process::run(Command::new("sh").args(["-c", &format!("kill {}", export.id())]), WAIT_TIMEOUT)?;
+    ensure!(process::wait_until(WAIT_TIMEOUT, || matches!(export.try_wait(), Ok(Some(_)))), "SIGTERM is ignored");
     ensure!(snapshots(&cluster)? == ["export-mine"]);
     kill(&mut stalled(&cluster)?.0)?;
     ensure!(snapshots(&cluster)?.len() == 2, "the killed export has left nothing to clean up");

@@ -6,7 +6,7 @@ use std::path::Path;
 
 use anyhow::{Context, Result, ensure};
 use ballast_tests::cluster::{Cluster, Options};
-use ballast_tests::process::{self, PATIENCE};
+use ballast_tests::process::{self, WAIT_TIMEOUT};
 use ballast_tests::runner::{Outcome, TestResult};
 use ballast_tests::{initiator, skip_if, tools};
 
@@ -14,7 +14,7 @@ use crate::rig::{MIB, Model, kill, missing_initiator, volume};
 
 fn refuses(cluster: &Cluster, name: &str, file: &Path, expected: &str) -> Result<()> {
     let mut command = cluster.ballast(&["volume", "import", name, &file.to_string_lossy()])?;
-    let output = process::run_any(&mut command, PATIENCE)?;
+    let output = process::run_any(&mut command, WAIT_TIMEOUT)?;
     let text = String::from_utf8_lossy(&output.stderr);
     ensure!(!output.status.success() && text.contains(expected), "no {expected:?} in: {text}");
     Ok(())
@@ -32,7 +32,7 @@ pub(crate) fn an_image_is_served_only_when_complete() -> TestResult {
     }
 
     let mut convert = tools::qemu_img().context("no qemu-img")?;
-    process::run(convert.args(["convert", "-f", "raw", "-O", "qcow2"]).arg(&path).arg(&qcow2), PATIENCE)?;
+    process::run(convert.args(["convert", "-f", "raw", "-O", "qcow2"]).arg(&path).arg(&qcow2), WAIT_TIMEOUT)?;
     refuses(&cluster, "copy", &qcow2, "a qcow2 image")?;
     refuses(&cluster, "disk", &path, "exists")?;
 
@@ -42,7 +42,7 @@ pub(crate) fn an_image_is_served_only_when_complete() -> TestResult {
     (0..16 << 10).try_for_each(|index: u64| file.write_all_at(&[1], index << 20))?;
     let mut import = cluster.ballast(&["volume", "import", "copy", &large.to_string_lossy()])?.spawn()?;
     let is_listed = || volume(&cluster, &["list", "--output", "json"]).is_ok_and(|list| list.contains("import of"));
-    let was_listed = process::wait_until(PATIENCE, is_listed);
+    let was_listed = process::wait_until(WAIT_TIMEOUT, is_listed);
     kill(&mut import)?;
     fs::remove_file(large)?;
     ensure!(was_listed && is_listed(), "the incomplete import is not explained");

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use ballast_tests::cluster::{Cluster, Options};
-use ballast_tests::process::PATIENCE;
+use ballast_tests::process::WAIT_TIMEOUT;
 use ballast_tests::runner::{self, TestResult};
 use ballast_tests::skip_if;
 
@@ -26,7 +26,7 @@ pub(crate) fn survives_kills_of_the_server() -> TestResult {
 }
 
 fn interrupt(s3: &mut S3<'_>, prefix: &str, rounds: u64, kills_server: bool) -> Result<()> {
-    runner::allow(PATIENCE * u32::try_from(rounds)?);
+    runner::allow(WAIT_TIMEOUT * u32::try_from(rounds)?);
     let repository = s3.repository(prefix);
     let mut cluster = Cluster::start(Options::with_volumes(&[("disk", "128Mi")]))?;
     let mut model = Model::new(SIZE)?;

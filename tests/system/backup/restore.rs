@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result, ensure};
 use ballast_tests::cluster::{Cluster, Options};
 use ballast_tests::initiator;
-use ballast_tests::process::{self, PATIENCE};
+use ballast_tests::process::{self, WAIT_TIMEOUT};
 
 use crate::rig::{MIB, Model, Repository, S3, kill, volume};
 
@@ -22,7 +22,7 @@ fn expect_withheld(cluster: &Cluster) -> Result<()> {
     let detail = copy["detail"].as_str().unwrap_or_default();
     ensure!(copy["state"] == "Offline" && detail.contains("restore of backup one is incomplete"), "{copy}");
     // The other volume shows that the target is up.
-    ensure!(process::wait_until(PATIENCE, || initiator::capacity(&cluster.url("disk")).is_ok()));
+    ensure!(process::wait_until(WAIT_TIMEOUT, || initiator::capacity(&cluster.url("disk")).is_ok()));
     ensure!(initiator::capacity(&cluster.url("copy")).is_err(), "a partial restore is served");
     ensure!(volume(cluster, &["snapshot", "create", "copy", "early"]).is_err(), "a partial restore can be cloned");
     Ok(())
@@ -99,11 +99,11 @@ pub(crate) fn a_partial_restore_is_never_served(s3: &mut S3<'_>) -> Result<()> {
             status.volume("disk").is_some_and(|disk| disk.state == "Healthy") && status.volume("copy").is_some()
         })
     };
-    ensure!(process::wait_until(PATIENCE, has_recovered), "{:?}", cluster.status());
+    ensure!(process::wait_until(WAIT_TIMEOUT, has_recovered), "{:?}", cluster.status());
     expect_withheld(&cluster)?;
 
     repository.run(&cluster, &["restore", "one", "copy"])?;
-    cluster.wait_whole(PATIENCE)?;
+    cluster.wait_whole(WAIT_TIMEOUT)?;
     model.expect(&cluster, "copy")?;
     repository.refuses(&cluster, &["restore", "one", "copy"], "volume copy already exists")?;
     Ok(())

@@ -9,7 +9,7 @@ use std::process::{Child, Command};
 use anyhow::{Context, Result, bail, ensure};
 use ballast_test_support::{Rng, SeaweedFs};
 use ballast_tests::cluster::Cluster;
-use ballast_tests::process::{self, PATIENCE};
+use ballast_tests::process::{self, WAIT_TIMEOUT};
 use ballast_tests::runner::{Outcome, TestResult};
 use ballast_tests::{initiator, skip_if, tools};
 use serde_json::Value;
@@ -78,7 +78,7 @@ impl S3<'_> {
     /// Lets a stalled command transfer `bytes` more.
     pub(crate) fn advance(&self, child: &mut Child, bytes: usize, scratch: &Path) -> Result<()> {
         self.gate.close_after(bytes as u64);
-        process::wait_until(PATIENCE, || self.gate.is_closed() || !matches!(child.try_wait(), Ok(None)));
+        process::wait_until(WAIT_TIMEOUT, || self.gate.is_closed() || !matches!(child.try_wait(), Ok(None)));
         if !self.gate.is_closed() {
             kill(child)?;
             bail!("the command did not transfer {bytes} bytes\n{}", process::tail(&scratch.join(LOG), 10));
@@ -120,12 +120,12 @@ impl Repository {
     }
 
     pub(crate) fn run(&self, cluster: &Cluster, arguments: &[&str]) -> Result<String> {
-        process::run(&mut self.command(cluster, arguments)?, PATIENCE)
+        process::run(&mut self.command(cluster, arguments)?, WAIT_TIMEOUT)
     }
 
     /// Both output streams of a command that must succeed.
     pub(crate) fn output(&self, cluster: &Cluster, arguments: &[&str]) -> Result<String> {
-        let output = process::run_any(&mut self.command(cluster, arguments)?, PATIENCE)?;
+        let output = process::run_any(&mut self.command(cluster, arguments)?, WAIT_TIMEOUT)?;
         let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
         ensure!(output.status.success(), "{arguments:?}: {text}");
         Ok(text)
@@ -137,7 +137,7 @@ impl Repository {
 
     /// The command must fail, and print `expected`.
     pub(crate) fn refuses(&self, cluster: &Cluster, arguments: &[&str], expected: &str) -> Result<()> {
-        let output = process::run_any(&mut self.command(cluster, arguments)?, PATIENCE)?;
+        let output = process::run_any(&mut self.command(cluster, arguments)?, WAIT_TIMEOUT)?;
         let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
         ensure!(!output.status.success() && text.contains(expected), "{arguments:?}: no {expected:?} in: {text}");
         Ok(())
@@ -155,7 +155,7 @@ pub(crate) fn names(list: &Value) -> Vec<String> {
 
 /// `ballast volume ...`
 pub(crate) fn volume(cluster: &Cluster, arguments: &[&str]) -> Result<String> {
-    process::run(&mut cluster.ballast(&[&["volume"], arguments].concat())?, PATIENCE)
+    process::run(&mut cluster.ballast(&[&["volume"], arguments].concat())?, WAIT_TIMEOUT)
 }
 
 pub(crate) fn snapshots(cluster: &Cluster) -> Result<Vec<String>> {
@@ -188,7 +188,7 @@ impl Model {
             self.bytes[range.clone()].copy_from_slice(&data);
             command.arg("-c").arg(format!("write -s {} {} {}", file.display(), range.start, range.len()));
         }
-        process::run(command.arg(cluster.url("disk")), PATIENCE).map(drop)
+        process::run(command.arg(cluster.url("disk")), WAIT_TIMEOUT).map(drop)
     }
 
     /// Writes random data from the start of the volume.

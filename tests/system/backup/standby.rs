@@ -4,7 +4,7 @@ use std::fs;
 
 use anyhow::ensure;
 use ballast_tests::cluster::{Cluster, Options};
-use ballast_tests::process::{self, PATIENCE};
+use ballast_tests::process::{self, WAIT_TIMEOUT};
 use ballast_tests::runner::{Outcome, TestResult};
 use ballast_tests::standby::{Worker, now_ms, reported_ms, wait_for_backup, wait_past};
 use ballast_tests::{initiator, skip_if};
@@ -18,7 +18,7 @@ pub(crate) fn is_promoted_without_its_repository() -> TestResult {
     let directory = source.scratch().join("repository");
     let repository = Repository::directory(&directory);
     let command = |cluster: &Cluster, line: &str| repository.ballast(cluster, &line.split(' ').collect::<Vec<_>>());
-    let run = |cluster: &Cluster, line: &str| process::run(&mut command(cluster, line)?, PATIENCE);
+    let run = |cluster: &Cluster, line: &str| process::run(&mut command(cluster, line)?, WAIT_TIMEOUT);
     let start =
         |cluster: &Cluster, line: &str| Worker::start(&command(cluster, line)?, cluster.scratch().join("worker.log"));
     let follow = "standby follow copy=disk --replicas 1";
@@ -28,7 +28,7 @@ pub(crate) fn is_promoted_without_its_repository() -> TestResult {
     model.fill(&source, 3 * MIB)?;
     let mut workers = vec![start(&source, "backup ship disk --interval 1")?];
     wait_for_backup(command(&source, "backup list")?, &workers)?;
-    let refusal = process::run_any(&mut command(&site, "standby follow disk --replicas 1")?, PATIENCE)?;
+    let refusal = process::run_any(&mut command(&site, "standby follow disk --replicas 1")?, WAIT_TIMEOUT)?;
     ensure!(!refusal.status.success() && String::from_utf8_lossy(&refusal.stderr).contains("exists"), "{refusal:?}");
     workers.push(start(&site, follow)?);
     wait_past(&site, "copy", 0, &workers)?;

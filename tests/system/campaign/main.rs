@@ -29,8 +29,8 @@ use std::time::Instant;
 use anyhow::{Context as _, ensure};
 use ballast_api::Frontend;
 use ballast_test_support::Rng;
+use ballast_tests::injection::Campaign;
 use ballast_tests::runner::{self, Outcome, TestResult};
-use ballast_tests::strike::Campaign;
 use ballast_tests::{skip_if, tools};
 
 use crate::operations::{CHANGE_PROTOCOL, OPERATIONS};

@@ -12,7 +12,7 @@ use ballast_api::Frontend;
 use ballast_test_support::Rng;
 use ballast_tests::cluster::{Cluster, Options, own_portal};
 use ballast_tests::load::{CheckedLoad, LoadOptions, Report, verify_again};
-use ballast_tests::process::{self, PATIENCE as TIMEOUT, Signal};
+use ballast_tests::process::{self, Signal, WAIT_TIMEOUT as TIMEOUT};
 use ballast_tests::standby::Worker;
 use ballast_tests::targets::Pair;
 use ballast_tests::tools;

@@ -6,7 +6,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context as _, Result, ensure};
 use ballast_test_support::Rng;
-use ballast_tests::process::{self, PATIENCE as TIMEOUT};
+use ballast_tests::process::{self, WAIT_TIMEOUT as TIMEOUT};
 use serde_json::Value;
 
 use crate::clocks::ERRORS;

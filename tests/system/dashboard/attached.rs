@@ -5,7 +5,7 @@ use std::path::Path;
 
 use anyhow::{Result, ensure};
 use ballast_tests::cluster::{Cluster, Options};
-use ballast_tests::process::{self, PATIENCE};
+use ballast_tests::process::{self, WAIT_TIMEOUT};
 use ballast_tests::runner::{Outcome, TestResult};
 use ballast_tests::{skip_if, tools};
 
@@ -52,7 +52,7 @@ pub(crate) fn storage_runs_when_the_port_is_taken() -> TestResult {
     command.args(["--dashboard", &address]);
     let up = Background::start(command, cluster.scratch().join("up.log"))?;
     up.wait_line(&format!("cannot serve the dashboard on {address}"))?;
-    cluster.wait_whole(PATIENCE)?;
+    cluster.wait_whole(WAIT_TIMEOUT)?;
     refused(ballast(&cluster, &format!("dashboard --listen {address}")), "choose another with --listen")?;
     Ok(Outcome::Passed)
 }
@@ -63,14 +63,14 @@ fn paste_rewind_commands(cluster: &Cluster, page: &Browser) -> Result<()> {
         page.wait_text(".hint .command", flag)?;
         let line = page.texts(".hint .command")?.into_iter().find(|line| line.contains(flag)).unwrap_or_default();
         let script = format!(r#"ballast() {{ "$0" "$@"; }}; {line}"#);
-        process::run(process::bound("sh").args(["-c", &script]).arg(tools::ballast()?), PATIENCE)
+        process::run(process::bound("sh").args(["-c", &script]).arg(tools::ballast()?), WAIT_TIMEOUT)
     };
     let click = |label| {
         page.wait_text(".controls button", label)?;
         let script = "[...document.querySelectorAll('button')].find((b) => b.textContent === arguments[0]).click()";
         page.run(script, &[label])
     };
-    process::run(&mut cluster.ballast(&["volume", "set", "v", "--rewind-window", "1m"])?, PATIENCE)?;
+    process::run(&mut cluster.ballast(&["volume", "set", "v", "--rewind-window", "1m"])?, WAIT_TIMEOUT)?;
     page.run("location.hash = '#/volumes/v'", &[])?;
     paste("--freeze")?;
     page.wait_text(".frozen", "Frozen")?;
@@ -93,13 +93,13 @@ pub(crate) fn markup_stays_text_and_stale_data_is_marked() -> TestResult {
     page.go("snapshots")?;
     page.wait_text(".empty", "No snapshots")?;
     page.screenshot("empty")?;
-    process::run(&mut cluster.ballast(&["volume", "snapshot", "create", "v", MARKUP])?, PATIENCE)?;
+    process::run(&mut cluster.ballast(&["volume", "snapshot", "create", "v", MARKUP])?, WAIT_TIMEOUT)?;
     page.wait_text("td", MARKUP)?;
     ensure!(page.texts(".injected")?.is_empty(), "a name became markup");
 
     page.go("backups")?;
     let mut backup = cluster.ballast(&["backup", "create", "v", "--name", "first"])?;
-    process::run(backup.arg("--repository").arg(cluster.scratch().join("repository")), PATIENCE)?;
+    process::run(backup.arg("--repository").arg(cluster.scratch().join("repository")), WAIT_TIMEOUT)?;
     page.wait("tbody tr", |rows| rows.len() == 1 && rows[0].starts_with("first") && rows[0].contains("Completed"))?;
 
     paste_rewind_commands(&cluster, &page)?;

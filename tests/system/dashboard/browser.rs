@@ -6,7 +6,7 @@ use std::net::{Ipv4Addr, TcpStream};
 use std::path::PathBuf;
 
 use anyhow::{Context, Result, ensure};
-use ballast_tests::process::{self, PATIENCE, Signal};
+use ballast_tests::process::{self, Signal, WAIT_TIMEOUT};
 use ballast_tests::{scratch, tools};
 use serde_json::{Value, json};
 use tempfile::TempDir;
@@ -78,7 +78,7 @@ impl Browser {
 
     fn request(&self, method: &str, path: &str, body: &str) -> Result<Value> {
         let mut stream = TcpStream::connect((Ipv4Addr::LOCALHOST, self.port))?;
-        stream.set_read_timeout(Some(PATIENCE))?;
+        stream.set_read_timeout(Some(WAIT_TIMEOUT))?;
         let head = format!("Host: 127.0.0.1\r\nContent-Type: application/json\r\nContent-Length: {}", body.len());
         stream.write_all(format!("{method} {}{path} HTTP/1.1\r\n{head}\r\n\r\n{body}", self.session).as_bytes())?;
         let mut reader = BufReader::new(stream);
@@ -112,7 +112,7 @@ impl Browser {
 
     /// Waits until the texts of the elements that match `selector` satisfy `condition`.
     pub(crate) fn wait(&self, selector: &str, condition: impl Fn(&[String]) -> bool) -> Result<()> {
-        let reached = process::wait_until(PATIENCE, || self.texts(selector).is_ok_and(|texts| condition(&texts)));
+        let reached = process::wait_until(WAIT_TIMEOUT, || self.texts(selector).is_ok_and(|texts| condition(&texts)));
         ensure!(
             reached,
             "timed out waiting for {selector}, which has {:?}\npage: {}\nconsole: {:?}",
@@ -185,7 +185,7 @@ impl Drop for Browser {
     fn drop(&mut self) {
         let _closed = self.request("DELETE", "", "");
         // The profile is removed next, so nothing may write to it any more.
-        process::wait_until(PATIENCE, || {
+        process::wait_until(WAIT_TIMEOUT, || {
             let left = process::mentioning(self.home.path());
             left.iter().for_each(|&pid| process::signal(pid, Signal::KILL));
             left.is_empty()

@@ -5,7 +5,7 @@ use std::time::Duration;
 use anyhow::ensure;
 use ballast_tests::cluster::{Cluster, Options};
 use ballast_tests::load::{CheckedLoad, LoadOptions};
-use ballast_tests::process::{self, PATIENCE};
+use ballast_tests::process::{self, WAIT_TIMEOUT};
 use ballast_tests::runner::{Outcome, TestResult};
 use ballast_tests::{bench, skip_if, tools};
 use serde_json::Value;
@@ -28,7 +28,7 @@ pub(crate) fn a_volume_goes_degraded_rebuilding_and_healthy() -> TestResult {
     command.args(["--dashboard", "127.0.0.1:0"]);
     let up = Background::start(command, cluster.scratch().join("up.log"))?;
     let page = Browser::open(&up.wait_line("Dashboard: ")?)?;
-    cluster.wait_whole(PATIENCE)?;
+    cluster.wait_whole(WAIT_TIMEOUT)?;
 
     let options = LoadOptions::new(cluster.url("sessions"), 29, 2 << 20, cluster.scratch());
     let load = CheckedLoad::start(&LoadOptions { depth: 1, ..options })?;
@@ -38,7 +38,7 @@ pub(crate) fn a_volume_goes_degraded_rebuilding_and_healthy() -> TestResult {
     page.wait(".chart .line[d*=L]", |lines| lines.len() == 4)?;
     if browser::screenshots().is_some() {
         let mut backup = cluster.ballast(&["backup", "create", "orders"])?;
-        process::run(backup.arg("--repository").arg(cluster.scratch().join("repository")), PATIENCE)?;
+        process::run(backup.arg("--repository").arg(cluster.scratch().join("repository")), WAIT_TIMEOUT)?;
         // Fills the charts.
         std::thread::sleep(Duration::from_secs(40));
         page.screenshot("healthy")?;

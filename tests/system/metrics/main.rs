@@ -9,7 +9,7 @@ use std::process::{Child, ExitCode, Stdio};
 
 use anyhow::{Context, Result, ensure};
 use ballast_tests::cluster::{Cluster, Options};
-use ballast_tests::process::{self, PATIENCE, Signal};
+use ballast_tests::process::{self, Signal, WAIT_TIMEOUT};
 use ballast_tests::runner::{self, Outcome, TestResult};
 use ballast_tests::{skip_if, tools};
 
@@ -54,13 +54,13 @@ fn up(cluster: &mut Cluster) -> Result<Background> {
     let mut command = cluster.up_command()?;
     command.arg(format!("--metrics={}", address(cluster, TARGET_PORT))).stdout(log.try_clone()?).stderr(log);
     let running = Background(command.spawn()?);
-    cluster.wait_whole(PATIENCE)?;
+    cluster.wait_whole(WAIT_TIMEOUT)?;
     Ok(running)
 }
 
 fn io(cluster: &Cluster, volume: &str, command: &str) -> Result<()> {
     let mut qemu = tools::qemu("qemu-io").context("no qemu-io")?;
-    process::run(qemu.args(["-f", "raw", "-c", command, &cluster.url(volume)]), PATIENCE).map(drop)
+    process::run(qemu.args(["-f", "raw", "-c", command, &cluster.url(volume)]), WAIT_TIMEOUT).map(drop)
 }
 
 fn prometheus_sees_io_a_lost_pool_and_a_rebuild() -> TestResult {
@@ -72,7 +72,7 @@ fn prometheus_sees_io_a_lost_pool_and_a_rebuild() -> TestResult {
     let _running = up(&mut cluster)?;
     io(&cluster, "v", "write 0 4M")?;
     io(&cluster, "v", "read 0 1M")?;
-    process::run(&mut cluster.ballast(&["pool", "scrub", "start"])?, PATIENCE)?;
+    process::run(&mut cluster.ballast(&["pool", "scrub", "start"])?, WAIT_TIMEOUT)?;
 
     prometheus.expect("sum(up)", 4)?;
     prometheus.expect("ballast_volume_written_bytes_total{volume='v'} >= bool 4 * 2^20", 1)?;
@@ -90,7 +90,7 @@ fn prometheus_sees_io_a_lost_pool_and_a_rebuild() -> TestResult {
 }
 
 fn a_lost_pool_shows(cluster: &mut Cluster, prometheus: &Prometheus) -> Result<()> {
-    let status = cluster.wait_whole(PATIENCE)?;
+    let status = cluster.wait_whole(WAIT_TIMEOUT)?;
     let follower = status.volumes[0].replicas.iter().find(|replica| replica.role == "follower");
     let pool = &follower.context("no follower")?.pool;
     let (home, away) = (cluster.data_dir().join("pools").join(pool), cluster.scratch().join(pool));
@@ -107,7 +107,7 @@ fn a_lost_pool_shows(cluster: &mut Cluster, prometheus: &Prometheus) -> Result<(
 }
 
 fn a_rebuild_shows(cluster: &mut Cluster, prometheus: &Prometheus) -> Result<()> {
-    process::run(&mut cluster.ballast(&["volume", "create", "w", "64Mi", "--replicas", "1"])?, PATIENCE)?;
+    process::run(&mut cluster.ballast(&["volume", "create", "w", "64Mi", "--replicas", "1"])?, WAIT_TIMEOUT)?;
     // Overwrite it until the log is purged. Otherwise the new replica would replay the log instead.
     (0..6).try_for_each(|_| io(cluster, "w", "write 0 16M"))?;
     prometheus.expect("ballast_volume_used_bytes{volume='w'}", 16 << 20)?;
@@ -132,9 +132,9 @@ fn a_port_in_use_does_not_stop_io() -> TestResult {
     drop(taken);
     for (address, name) in [(target, "ballast_volume_state"), (pool, "ballast_pool_info")] {
         let serves = || get(address, "/metrics").is_ok_and(|text| text.contains(name));
-        ensure!(process::wait_until(PATIENCE, serves), "{address} does not serve {name} although the port is free");
+        ensure!(process::wait_until(WAIT_TIMEOUT, serves), "{address} does not serve {name} although the port is free");
     }
-    let version = process::run(process::bound(tools::ballast()?).arg("--version"), PATIENCE)?;
+    let version = process::run(process::bound(tools::ballast()?).arg("--version"), WAIT_TIMEOUT)?;
     let commit = version.split_once("commit ").and_then(|(_, rest)| rest.split_once(',')).context("no commit")?.0;
     let series = format!(
         r#"ballast_build_info{{component="target",version="{}",commit="{commit}",pool_format=""#,

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use ballast_tests::cluster::own_portal;
-use ballast_tests::process::{self, PATIENCE};
+use ballast_tests::process::{self, WAIT_TIMEOUT};
 use ballast_tests::runner::leave_evidence;
 use serde_json::{Value, json};
 
@@ -56,7 +56,7 @@ impl Prometheus {
     /// Waits until `query` returns one series, with this value.
     pub(crate) fn expect(&self, query: &str, value: u32) -> Result<()> {
         let mut seen = Ok(Vec::new());
-        let reached = process::wait_until(PATIENCE, || {
+        let reached = process::wait_until(WAIT_TIMEOUT, || {
             seen = self.values(query);
             seen.as_ref().is_ok_and(|values| *values == [f64::from(value)])
         });

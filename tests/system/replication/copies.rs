@@ -4,7 +4,7 @@ use std::process::Command;
 
 use anyhow::{Result, bail, ensure};
 use ballast_tests::cluster::Cluster;
-use ballast_tests::process::{self, PATIENCE as TIMEOUT};
+use ballast_tests::process::{self, WAIT_TIMEOUT as TIMEOUT};
 use ballast_tests::runner::{Outcome, TestResult};
 use ballast_tests::skip_if;
 

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use ballast_tests::cluster::Cluster;
-use ballast_tests::process::{self, PATIENCE};
+use ballast_tests::process::{self, WAIT_TIMEOUT};
 use ballast_tests::runner::{Outcome, TestResult};
 use ballast_tests::skip_if;
 
@@ -21,7 +21,7 @@ fn directory(cluster: &Cluster, pool: &str) -> PathBuf {
 }
 
 fn copy(from: &Path, to: &Path) -> Result<()> {
-    process::run(Command::new("cp").args(["-r", "--sparse=always"]).args([from, to]), PATIENCE).map(drop)
+    process::run(Command::new("cp").args(["-r", "--sparse=always"]).args([from, to]), WAIT_TIMEOUT).map(drop)
 }
 
 /// Flips a bit in the block that is filled with `pattern`.
@@ -50,7 +50,7 @@ pub(crate) fn a_reverted_disk_is_brought_up_to_date() -> TestResult {
     fs::rename(old, directory(&cluster, &pool))?;
     let log = cluster.data_dir().join(format!("log/{pool}.log"));
     let has_noticed = || fs::read_to_string(&log).is_ok_and(|text| text.contains("reverted"));
-    ensure!(process::wait_until(PATIENCE, has_noticed), "the reversion was not noticed");
+    ensure!(process::wait_until(WAIT_TIMEOUT, has_noticed), "the reversion was not noticed");
     wait_converged(&cluster)?;
     ballast(&cluster, "volume verify v")?;
     let image = image_in(&mut cluster, &pool, "v")?;

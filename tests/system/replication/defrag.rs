@@ -8,7 +8,7 @@ use std::process::Child;
 use anyhow::{Context, Result, ensure};
 use ballast_tests::cluster::{Cluster, Options};
 use ballast_tests::load::{CheckedLoad, LoadOptions};
-use ballast_tests::process::{self, PATIENCE, Signal};
+use ballast_tests::process::{self, Signal, WAIT_TIMEOUT};
 use ballast_tests::runner::{Outcome, TestResult};
 use ballast_tests::{skip_if, tools};
 
@@ -46,13 +46,13 @@ fn fragment(url: &str) -> Result<()> {
     for block in fragmented_blocks().step_by(4) {
         qemu.args(["-c", &format!("aio_write -q -P {} {} 4k", contents(block), block * BLOCK)]);
     }
-    process::run(qemu.args(["-c", "aio_flush", url]), PATIENCE).map(drop)
+    process::run(qemu.args(["-c", "aio_flush", url]), WAIT_TIMEOUT).map(drop)
 }
 
 fn scan(cluster: &Cluster) -> Result<()> {
     let copy = cluster.scratch().join("copy");
     let mut qemu = tools::qemu_img().context("no qemu-img")?;
-    process::run(qemu.args(["convert", "-f", "raw", "-O", "raw", &cluster.url("v")]).arg(&copy), PATIENCE)?;
+    process::run(qemu.args(["convert", "-f", "raw", "-O", "raw", &cluster.url("v")]).arg(&copy), WAIT_TIMEOUT)?;
     let data = fs::read(copy)?;
     let wrong = fragmented_blocks().find(|block| data[block * BLOCK..][..BLOCK] != [contents(*block); BLOCK]);
     ensure!(wrong.is_none(), "block {wrong:?} is wrong");
@@ -63,7 +63,7 @@ fn metric(cluster: &Cluster, pool: &str, name: &str) -> Result<f64> {
     let number: u16 = pool.trim_start_matches("pool-").parse()?;
     let (mut socket, mut text) =
         (TcpStream::connect(SocketAddr::new(cluster.portal().ip(), FIRST_POOL_PORT + number))?, String::new());
-    socket.set_read_timeout(Some(PATIENCE))?;
+    socket.set_read_timeout(Some(WAIT_TIMEOUT))?;
     socket.write_all(b"GET /metrics HTTP/1.0\r\n\r\n")?;
     socket.read_to_string(&mut text)?;
     let value = text.lines().find(|line| line.starts_with(name)).and_then(|line| line.rsplit(' ').next());
@@ -77,13 +77,13 @@ pub(crate) fn kills_during_defragmentation_lose_nothing() -> TestResult {
     let (mut up, log) = (cluster.up_command()?, File::create(cluster.scratch().join("up.log"))?);
     up.arg(format!("--metrics={}", SocketAddr::new(cluster.portal().ip(), METRICS_PORT)));
     let supervisor = Supervisor(up.env("BALLAST_DEFRAG_RATE", "4Mi").stdout(log.try_clone()?).stderr(log).spawn()?);
-    cluster.wait_whole(PATIENCE)?;
+    cluster.wait_whole(WAIT_TIMEOUT)?;
     fragment(&cluster.url("v"))?;
     let options = LoadOptions { depth: 4, ..LoadOptions::new(cluster.url("v"), 1, LOAD_MIB << 20, cluster.scratch()) };
     let mut load = CheckedLoad::start(&options)?;
     for _ in 0..3 {
         let mut leader = String::new();
-        let is_moving = process::wait_until(2 * PATIENCE, || {
+        let is_moving = process::wait_until(2 * WAIT_TIMEOUT, || {
             let is_scanned = scan(&cluster).is_ok();
             leader = cluster
                 .status()

@@ -1,7 +1,7 @@
 //! A pool above its threshold keeps accepting overwrites.
 
 use anyhow::ensure;
-use ballast_tests::process::{self, PATIENCE};
+use ballast_tests::process::{self, WAIT_TIMEOUT};
 use ballast_tests::runner::{Outcome, TestResult};
 use ballast_tests::skip_if;
 
@@ -22,6 +22,9 @@ pub(crate) fn a_full_pool_accepts_overwrites() -> TestResult {
     io(&neighbour, "read -P 9", 0..16)?;
     ensure!(io(&neighbour, "write -P 1", 16..32).is_err(), "a full pool allocated new blocks");
     io(&thin, "discard", 0..128)?;
-    ensure!(process::wait_until(PATIENCE, || io(&neighbour, "write -P 1", 16..32).is_ok()), "no space after a trim");
+    ensure!(
+        process::wait_until(WAIT_TIMEOUT, || io(&neighbour, "write -P 1", 16..32).is_ok()),
+        "no space after a trim"
+    );
     Ok(Outcome::Passed)
 }

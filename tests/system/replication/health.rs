@@ -1,7 +1,7 @@
 //! `ballast status` reports Healthy only when every replica is current.
 
 use anyhow::{Context, ensure};
-use ballast_tests::process::PATIENCE;
+use ballast_tests::process::WAIT_TIMEOUT;
 use ballast_tests::runner::{Outcome, TestResult};
 use ballast_tests::skip_if;
 
@@ -14,7 +14,7 @@ pub(crate) fn a_stalled_rebuild_is_degraded_and_says_why() -> TestResult {
     let mib = (cluster.pools()?[0].capacity_bytes.context("no capacity")? >> 20) * 55 / 100;
     ballast(&cluster, "volume create w 512Mi --replicas 1")?;
     io(&cluster.url("w"), "write -P 1", 0..mib)?;
-    let stale = cluster.wait_whole(PATIENCE)?.volume("w").context("no volume w")?.replicas[0].pool.clone();
+    let stale = cluster.wait_whole(WAIT_TIMEOUT)?.volume("w").context("no volume w")?.replicas[0].pool.clone();
     unplug(&cluster, &stale)?;
     io(&cluster.url("v"), "write -P 2", 0..1)?;
     wait_status(&cluster, "it has been away for long", |status| {

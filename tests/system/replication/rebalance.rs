@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use ballast_tests::cluster::{Cluster, Options};
 use ballast_tests::load::{CheckedLoad, LoadOptions};
-use ballast_tests::process::{self, PATIENCE};
+use ballast_tests::process::{self, WAIT_TIMEOUT};
 use ballast_tests::runner::{Outcome, TestResult};
 use ballast_tests::{skip_if, tools};
 use serde_json::Value;
@@ -39,20 +39,20 @@ pub(crate) fn an_empty_pool_gets_its_share_under_load() -> TestResult {
     backup.lock()?;
     ballast(&cluster, "pool drain pool-3 --cancel")?;
     // Nothing moves during the first minute.
-    ensure!(process::wait_until(PATIENCE + Duration::from_secs(90), || {
+    ensure!(process::wait_until(WAIT_TIMEOUT + Duration::from_secs(90), || {
         std::thread::sleep(Duration::from_millis(500));
         counts(&cluster).is_ok_and(|counts| counts[3] > 0)
     }));
     let options = LoadOptions { depth: 1, ..LoadOptions::new(cluster.url("w4"), 1, 4 << 20, cluster.scratch()) };
     let mut load = CheckedLoad::start(&options)?;
-    let is_even = process::wait_until(PATIENCE + Duration::from_secs(60), || {
+    let is_even = process::wait_until(WAIT_TIMEOUT + Duration::from_secs(60), || {
         counts(&cluster).is_ok_and(|counts| counts == [3; 4])
     });
     ensure!(is_even, "{:?}", counts(&cluster));
     load.pause()?;
     load.verify_all()?.expect_clean()?;
     load.finish()?.expect_clean()?;
-    let status = cluster.wait_whole(PATIENCE)?;
+    let status = cluster.wait_whole(WAIT_TIMEOUT)?;
     ensure!(status.volume(name).is_some_and(|volume| volume.replicas.iter().all(|replica| replica.pool != "pool-3")));
     for (byte, name) in (1..).zip(VOLUMES) {
         io(&cluster.url(name), &format!("read -P {byte}"), 4..MIB)?;

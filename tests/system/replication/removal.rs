@@ -1,7 +1,7 @@
 //! `ballast pool remove`.
 
 use anyhow::ensure;
-use ballast_tests::process::PATIENCE;
+use ballast_tests::process::WAIT_TIMEOUT;
 use ballast_tests::runner::{Outcome, TestResult};
 use ballast_tests::skip_if;
 use serde_json::Value;
@@ -22,7 +22,7 @@ pub(crate) fn a_removed_pool_hands_over_its_only_copies() -> TestResult {
     ballast(&cluster, "volume clone v s x")?;
 
     ballast(&cluster, &format!("pool remove {pool}"))?;
-    ensure!(cluster.wait_whole(PATIENCE)?.pid(&pool).is_none() && cluster.pools()?.len() == 1);
+    ensure!(cluster.wait_whole(WAIT_TIMEOUT)?.pid(&pool).is_none() && cluster.pools()?.len() == 1);
     ensure!(std::fs::read_dir(cluster.data_dir().join("pools"))?.count() == 1);
     refused(ballast(&cluster, &format!("pool remove {pool}")), "there is no pool")?;
     let last = pool_with(&mut cluster, "leader")?;
@@ -33,7 +33,7 @@ pub(crate) fn a_removed_pool_hands_over_its_only_copies() -> TestResult {
     cluster.up()?;
     ballast(&cluster, "volume scale v --replicas 2")?;
     ballast(&cluster, "volume clone v s y --replicas 1")?;
-    ensure!(cluster.wait_whole(PATIENCE)?.volume("y").is_some_and(|clone| clone.replicas.len() == 1));
+    ensure!(cluster.wait_whole(WAIT_TIMEOUT)?.volume("y").is_some_and(|clone| clone.replicas.len() == 1));
     for volume in ["v", "x", "y"] {
         io(&cluster.url(volume), "read -P 1", 0..2)?;
     }

@@ -6,7 +6,7 @@ use std::os::unix::fs::FileExt as _;
 use anyhow::{Result, ensure};
 use ballast_tests::cluster::Cluster;
 use ballast_tests::load::{CheckedLoad, LoadOptions};
-use ballast_tests::process::PATIENCE;
+use ballast_tests::process::WAIT_TIMEOUT;
 use ballast_tests::runner::{Outcome, TestResult};
 use ballast_tests::{skip_if, tools};
 
@@ -22,7 +22,7 @@ pub(crate) fn a_replaced_disk_gets_its_replica_back() -> TestResult {
     fs::remove_dir_all(cluster.data_dir().join("pools/pool-2"))?;
     let _up = Degraded::up(&cluster)?;
     ballast(&cluster, "volume repair v")?;
-    ensure!(cluster.wait_whole(PATIENCE)?.volumes[0].replicas.len() == 3);
+    ensure!(cluster.wait_whole(WAIT_TIMEOUT)?.volumes[0].replicas.len() == 3);
     io(&cluster.url("v"), "read -P 1", 0..16)?;
     // Retire both original pools.
     for line in ["volume scale v --replicas 2", "pool drain pool-0", "volume scale v --replicas 1", "pool drain pool-1"]
@@ -43,7 +43,7 @@ pub(crate) fn a_replaced_replica_is_deleted_when_it_returns() -> TestResult {
     let status = wait_status(&cluster, "the old replica is deleted", |status| {
         status["pools"].as_array().into_iter().flatten().any(|pool| pool["name"] == *away && pool["replicas"] == 0)
     })?;
-    ensure!(replica(&status, &away).is_null() && cluster.wait_whole(PATIENCE)?.volumes[0].replicas.len() == 3);
+    ensure!(replica(&status, &away).is_null() && cluster.wait_whole(WAIT_TIMEOUT)?.volumes[0].replicas.len() == 3);
     Ok(Outcome::Passed)
 }
 
@@ -52,18 +52,18 @@ pub(crate) fn scale_and_drain_lose_no_write() -> TestResult {
     let mut cluster = start(3, 1)?;
     let options = LoadOptions { depth: 2, ..LoadOptions::new(cluster.url("v"), 1, 8 << 20, cluster.scratch()) };
     let mut load = CheckedLoad::start(&options)?;
-    load.wait_progress(200, PATIENCE)?;
+    load.wait_progress(200, WAIT_TIMEOUT)?;
     let first = pool_with(&mut cluster, "leader")?;
     ballast(&cluster, &format!("pool drain {first}"))?;
     ensure!(pool_with(&mut cluster, "leader")? != first);
     refused(ballast(&cluster, "volume scale v --replicas 3"), "needs 3 pools and would have 2")?;
     ballast(&cluster, &format!("pool drain {first} --cancel"))?;
     ballast(&cluster, "volume scale v --replicas 3")?;
-    ensure!(cluster.wait_whole(PATIENCE)?.volumes[0].replicas.len() == 3);
+    ensure!(cluster.wait_whole(WAIT_TIMEOUT)?.volumes[0].replicas.len() == 3);
     refused(ballast(&cluster, "pool drain pool-0"), "needs 3 pools and would have 2")?;
     refused(ballast(&cluster, "pool drain pool-9"), "there is no pool pool-9")?;
     ballast(&cluster, "volume scale v --replicas 2")?;
-    load.wait_progress(200, PATIENCE)?;
+    load.wait_progress(200, WAIT_TIMEOUT)?;
     load.pause()?;
     load.verify_all()?.expect_clean()?;
     load.finish()?.expect_clean()?;
@@ -71,7 +71,7 @@ pub(crate) fn scale_and_drain_lose_no_write() -> TestResult {
     cluster.inspect_pools()?;
     fs::remove_dir_all(cluster.data_dir().join("registry"))?;
     cluster.up()?;
-    ensure!(cluster.wait_whole(PATIENCE)?.volumes[0].replicas.len() == 2);
+    ensure!(cluster.wait_whole(WAIT_TIMEOUT)?.volumes[0].replicas.len() == 2);
     Ok(Outcome::Passed)
 }
 

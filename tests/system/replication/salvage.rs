@@ -6,7 +6,7 @@ use std::process::Command;
 
 use anyhow::{Result, ensure};
 use ballast_tests::cluster::Cluster;
-use ballast_tests::process::{self, PATIENCE};
+use ballast_tests::process::{self, WAIT_TIMEOUT};
 use ballast_tests::runner::{Outcome, TestResult};
 use ballast_tests::{skip_if, tools};
 
@@ -38,7 +38,7 @@ pub(crate) fn a_volume_is_salvaged_from_its_last_pool() -> TestResult {
     ensure!(cluster.status()?.volumes[0].state == "Offline");
     ballast(&cluster, "volume salvage v --from pool-0 --yes")?;
     io(&cluster.url("v"), "read -P 2", 0..8)?;
-    ensure!(cluster.wait_whole(PATIENCE)?.volumes[0].replicas.len() == 3);
+    ensure!(cluster.wait_whole(WAIT_TIMEOUT)?.volumes[0].replicas.len() == 3);
     ballast(&cluster, "volume clone v before w")?;
     io(&cluster.url("w"), "read -P 1", 0..4)?;
     Ok(Outcome::Passed)
@@ -72,7 +72,7 @@ pub(crate) fn a_returning_majority_does_not_undo_a_salvage() -> TestResult {
 
 fn export(cluster: &Cluster, pool: &str, arguments: &[&str]) -> Result<String> {
     let disk = cluster.data_dir().join(format!("pools/{pool}/disk-0.img"));
-    process::run(Command::new(tools::ballast()?).args(["pool", "export"]).arg(disk).args(arguments), PATIENCE)
+    process::run(Command::new(tools::ballast()?).args(["pool", "export"]).arg(disk).args(arguments), WAIT_TIMEOUT)
 }
 
 pub(crate) fn an_export_has_every_acknowledged_write() -> TestResult {
@@ -90,7 +90,7 @@ pub(crate) fn an_export_has_every_acknowledged_write() -> TestResult {
     let before = modified()?;
     // The kernel may hold the lock of a killed process for a moment.
     let unknown = || refused(export(&cluster, &pool, &["--volume", "x", "--to", &image]), "holds: [v (");
-    process::wait_until(PATIENCE, || unknown().is_ok());
+    process::wait_until(WAIT_TIMEOUT, || unknown().is_ok());
     unknown()?;
     export(&cluster, &pool, &arguments)?;
     refused(export(&cluster, &pool, &arguments), "exists")?;

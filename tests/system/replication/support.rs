@@ -6,7 +6,7 @@ use std::process::{Child, Command, Stdio};
 
 use anyhow::{Context, Result, ensure};
 use ballast_tests::cluster::{Cluster, Options};
-use ballast_tests::process::{self, PATIENCE, Signal};
+use ballast_tests::process::{self, Signal, WAIT_TIMEOUT};
 use ballast_tests::tools;
 use serde_json::Value;
 
@@ -21,7 +21,7 @@ pub(crate) fn start(pools: u32, replicas: u32) -> Result<Cluster> {
 
 /// Runs `ballast` with the words of `line`.
 pub(crate) fn ballast(cluster: &Cluster, line: &str) -> Result<String> {
-    process::run(&mut cluster.ballast(&line.split(' ').collect::<Vec<_>>())?, PATIENCE)
+    process::run(&mut cluster.ballast(&line.split(' ').collect::<Vec<_>>())?, WAIT_TIMEOUT)
 }
 
 /// Runs a qemu-io command, such as `read -P 1`, on each MiB of `range` of a URL or file.
@@ -31,7 +31,7 @@ pub(crate) fn io(image: &str, command: &str, range: Range<u64>) -> Result<()> {
     for mib in range {
         qemu.args(["-c", &format!("{command} -q {mib}M 1M")]);
     }
-    let output = process::run_any(qemu.arg(image), PATIENCE)?;
+    let output = process::run_any(qemu.arg(image), WAIT_TIMEOUT)?;
     let said = [output.stdout, output.stderr].concat();
     ensure!(output.status.success(), "{command}: {:.300}", String::from_utf8_lossy(&said));
     Ok(())
@@ -40,7 +40,7 @@ pub(crate) fn io(image: &str, command: &str, range: Range<u64>) -> Result<()> {
 /// Waits until the JSON status satisfies `condition`, and returns that status.
 pub(crate) fn wait_status(cluster: &Cluster, what: &str, condition: impl Fn(&Value) -> bool) -> Result<Value> {
     let mut status = Value::Null;
-    let reached = process::wait_until(PATIENCE, || {
+    let reached = process::wait_until(WAIT_TIMEOUT, || {
         status = serde_json::from_str(&ballast(cluster, "status -o json").unwrap_or_default()).unwrap_or_default();
         !status.is_null() && condition(&status)
     });
@@ -56,7 +56,7 @@ pub(crate) fn replica<'a>(status: &'a Value, pool: &str) -> &'a Value {
 
 /// A pool whose replica of `v` has `role`.
 pub(crate) fn pool_with(cluster: &mut Cluster, role: &str) -> Result<String> {
-    let status = cluster.wait_whole(PATIENCE)?;
+    let status = cluster.wait_whole(WAIT_TIMEOUT)?;
     let replica = status.volumes[0].replicas.iter().find(|replica| replica.role == role);
     Ok(replica.with_context(|| format!("no {role}"))?.pool.clone())
 }
@@ -115,6 +115,6 @@ pub(crate) fn image_in(cluster: &mut Cluster, pool: &str, volume: &str) -> Resul
     let image = cluster.scratch().join(format!("{pool}-{volume}.img")).display().to_string();
     let mut export = Command::new(tools::ballast()?);
     export.args(["pool", "export", "--volume", volume, "--to", &image]);
-    process::run(export.arg(cluster.data_dir().join(format!("pools/{pool}/disk-0.img"))), PATIENCE)?;
+    process::run(export.arg(cluster.data_dir().join(format!("pools/{pool}/disk-0.img"))), WAIT_TIMEOUT)?;
     Ok(image)
 }

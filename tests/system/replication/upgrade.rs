@@ -5,7 +5,7 @@ use std::process::Command;
 
 use anyhow::{Result, ensure};
 use ballast_tests::cluster::{Cluster, Options};
-use ballast_tests::process::{self, PATIENCE};
+use ballast_tests::process::{self, WAIT_TIMEOUT};
 use ballast_tests::runner::{Outcome, TestResult};
 use ballast_tests::{initiator, skip_if};
 
@@ -38,7 +38,7 @@ fn expect_repaired_snapshot(cluster: &Cluster) -> Result<()> {
         _ = ballast(cluster, "volume delete check --yes");
         is_right
     };
-    ensure!(process::wait_until(PATIENCE, has_its_size), "the snapshot kept its wrong size");
+    ensure!(process::wait_until(WAIT_TIMEOUT, has_its_size), "the snapshot kept its wrong size");
     ballast(cluster, "volume delete grown --yes").map(drop)
 }
 
@@ -47,7 +47,7 @@ fn pools_open(format: u8) -> TestResult {
     let mut cluster = Cluster::stopped(Options::default())?;
     fs::create_dir(cluster.data_dir())?;
     let archive = format!("{}/fixtures/format-{format}.tar.xz", env!("CARGO_MANIFEST_DIR"));
-    process::run(Command::new("tar").args(["-xf", &archive, "-C"]).arg(cluster.data_dir()), PATIENCE)?;
+    process::run(Command::new("tar").args(["-xf", &archive, "-C"]).arg(cluster.data_dir()), WAIT_TIMEOUT)?;
     cluster.up()?;
     if format == 7 {
         expect_repaired_snapshot(&cluster)?;
@@ -69,7 +69,7 @@ fn pools_open(format: u8) -> TestResult {
         io(&cluster.url("v"), "write -P 5", 3..7)?;
     }
     plug_in(&cluster, "pool-2")?;
-    cluster.wait_whole(PATIENCE)?;
+    cluster.wait_whole(WAIT_TIMEOUT)?;
     ballast(&cluster, "volume verify v")?;
     expect(&image_in(&mut cluster, "pool-2", "v")?, &[1, 2, 0, 5, 5, 5, 5, 0])?;
     cluster.inspect_pools()?;

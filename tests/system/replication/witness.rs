@@ -3,7 +3,7 @@
 use anyhow::{Context, Result, ensure};
 use ballast_tests::cluster::Cluster;
 use ballast_tests::load::{CheckedLoad, LoadOptions};
-use ballast_tests::process::PATIENCE;
+use ballast_tests::process::WAIT_TIMEOUT;
 use ballast_tests::runner::{Outcome, TestResult};
 use ballast_tests::{skip_if, tools};
 
@@ -21,15 +21,15 @@ pub(crate) fn two_replicas_survive_any_one_loss() -> TestResult {
     let options = LoadOptions { depth: 4, ..LoadOptions::new(cluster.url("v"), 1, 8 << 20, cluster.scratch()) };
     let mut load = CheckedLoad::start(&options)?;
     for role in ["follower", "leader", "witness"] {
-        load.wait_progress(200, PATIENCE)?;
+        load.wait_progress(200, WAIT_TIMEOUT)?;
         let third = witness(&cluster)?;
         let lost = if role == "witness" { third } else { pool_with(&mut cluster, role)? };
         load.mark()?;
         unplug(&cluster, &lost)?;
-        load.wait_progress(200, PATIENCE)?;
+        load.wait_progress(200, WAIT_TIMEOUT)?;
         let status = wait_status(&cluster, "the loss shows", |status| status["volumes"][0]["state"] == "Degraded")?;
         ensure!(status["volumes"][0]["tolerated_losses"] != 1, "{status}");
-        let pause = load.wait_progress(200, PATIENCE)?.gap_since_mark_ms;
+        let pause = load.wait_progress(200, WAIT_TIMEOUT)?.gap_since_mark_ms;
         println!("loss of the {role}: the longest pause was {pause:.0} ms");
         plug_in(&cluster, &lost)?;
     }

@@ -4,7 +4,7 @@ use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result, ensure};
 use ballast_tests::cluster::{Cluster, Options};
-use ballast_tests::process::{self, PATIENCE, Signal};
+use ballast_tests::process::{self, Signal, WAIT_TIMEOUT};
 use ballast_tests::tools;
 use serde_json::Value;
 
@@ -21,7 +21,7 @@ fn history(cluster: &Cluster, flags: &str) -> Result<Value> {
 fn settle(cluster: &Cluster) -> Result<()> {
     let now = history(cluster, "")?["now_s"].as_u64();
     let newest = || history(cluster, "").ok()?["available"].as_array()?.last()?[1].as_u64();
-    ensure!(process::wait_until(PATIENCE, || newest() > now), "{}", history(cluster, "")?);
+    ensure!(process::wait_until(WAIT_TIMEOUT, || newest() > now), "{}", history(cluster, "")?);
     Ok(())
 }
 
@@ -33,7 +33,7 @@ fn script(text: &str) -> Result<String> {
 /// Runs the line of `output` that contains `part` in a shell.
 fn paste(output: &str, part: &str) -> Result<String> {
     let line = output.lines().find(|line| line.contains(part)).with_context(|| format!("no {part} in {output}"))?;
-    process::run(Command::new("sh").args(["-c", &script(line)?]), PATIENCE)
+    process::run(Command::new("sh").args(["-c", &script(line)?]), WAIT_TIMEOUT)
 }
 
 fn find(cluster: &Cluster, check: &str) -> Result<Command> {
@@ -62,7 +62,8 @@ pub(crate) fn discard() -> Result<()> {
     settle(&cluster)?;
     Session::open(&cluster.url("disk"))?.run("discard 0 2M")?;
 
-    let found: Value = serde_json::from_str(&process::run(find(&cluster, HAS_DATA)?.args(["-o", "json"]), PATIENCE)?)?;
+    let found: Value =
+        serde_json::from_str(&process::run(find(&cluster, HAS_DATA)?.args(["-o", "json"]), WAIT_TIMEOUT)?)?;
     let second = found["last_good_s"].as_u64().context("no second")?;
     ensure!(found["outcome"] == "found" && found["first_bad_s"] == second + 1, "{found}");
     ensure!(clones(&cluster)?.is_empty() && snapshot_names(&cluster, "disk")?.is_empty(), "the search left something");
@@ -90,7 +91,7 @@ fn interrupt(cluster: &Cluster, signal: Signal) -> Result<Vec<String>> {
     let mark = cluster.scratch().join("checking");
     let mut command = find(cluster, r#"trap exit TERM; touch "$MARK"; while [ -e "$MARK" ]; do sleep 0.1; done"#)?;
     let mut search = command.env("MARK", &mark).stderr(Stdio::null()).spawn()?;
-    let is_checking = process::wait_until(PATIENCE, || mark.exists());
+    let is_checking = process::wait_until(WAIT_TIMEOUT, || mark.exists());
     let is_held = refuses(cluster, "rewind disk --release", "is running");
     process::signal(search.id(), signal);
     ensure!(!search.wait()?.success() && is_checking);

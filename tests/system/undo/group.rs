@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, anyhow, ensure};
 use ballast_test_support::Rng;
 use ballast_tests::cluster::{Cluster, Options};
-use ballast_tests::process::{self, PATIENCE, Signal};
+use ballast_tests::process::{self, Signal, WAIT_TIMEOUT};
 use ballast_tests::{runner, tools};
 
 use crate::rig::{Session, refuses, snapshot_names, snapshots, volume};
@@ -40,7 +40,7 @@ impl Writer {
 
     fn wait_for_progress(&self) -> Result<()> {
         let wanted = self.acknowledged.load(Ordering::Relaxed) + 4;
-        let has_progressed = process::wait_until(PATIENCE, || self.acknowledged.load(Ordering::Relaxed) >= wanted);
+        let has_progressed = process::wait_until(WAIT_TIMEOUT, || self.acknowledged.load(Ordering::Relaxed) >= wanted);
         ensure!(has_progressed, "the writer is stuck");
         Ok(())
     }
@@ -54,7 +54,7 @@ fn numbers(cluster: &Cluster, name: &str) -> Result<Vec<u64>> {
         command.args(["--format=raw", "-c", "read -v 0 16", &cluster.url("copy")]);
         // Logins fail until the clone has a leader.
         let mut dump = String::new();
-        process::wait_until(PATIENCE, || process::run(&mut command, PATIENCE).map(|text| dump = text).is_ok());
+        process::wait_until(WAIT_TIMEOUT, || process::run(&mut command, WAIT_TIMEOUT).map(|text| dump = text).is_ok());
         volume(cluster, "delete --yes copy")?;
         let text = dump.lines().next().and_then(|line| line.split_whitespace().last());
         text.and_then(|text| text.parse().ok()).with_context(|| format!("no number in {name} of {source}: {dump}"))
@@ -72,7 +72,7 @@ fn take_groups(cluster: &mut Cluster, writer: &Writer, count: u64) -> Result<()>
     for round in 0..count {
         writer.wait_for_progress()?;
         let victim = if round % KILL_EVERY == 1 {
-            let status = cluster.wait_whole(PATIENCE)?;
+            let status = cluster.wait_whole(WAIT_TIMEOUT)?;
             let name = match round / KILL_EVERY % 3 {
                 0 => status.volume(VOLUMES[rng.index(2)]).and_then(|it| it.leader()).context("no leader")?.to_owned(),
                 1 => "target".to_owned(),
@@ -104,7 +104,7 @@ fn kill_the_coordinator(cluster: &mut Cluster) -> Result<()> {
     let mut command = cluster.ballast(&["volume", "snapshot", "group", "torn", "even", "odd"])?;
     let mut child = command.stdout(Stdio::null()).stderr(Stdio::null()).spawn()?;
     let began = Instant::now();
-    while fs::read(&record).ok() == earlier && child.try_wait()?.is_none() && began.elapsed() < PATIENCE {
+    while fs::read(&record).ok() == earlier && child.try_wait()?.is_none() && began.elapsed() < WAIT_TIMEOUT {
         thread::yield_now();
     }
     cluster.kill_everything()?;
@@ -133,7 +133,7 @@ pub(crate) fn no_gap() -> Result<()> {
         writer.stop.store(true, Ordering::Relaxed);
         writing.join().map_err(|_| anyhow!("the writer has panicked"))?.and(result)
     })?;
-    cluster.wait_whole(PATIENCE)?;
+    cluster.wait_whole(WAIT_TIMEOUT)?;
     kill_the_coordinator(&mut cluster)?;
 
     let [even, odd] = VOLUMES.map(|name| snapshots(&cluster, name));

@@ -6,7 +6,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use anyhow::{Context, Result, bail, ensure};
 use ballast_tests::cluster::{Cluster, Options};
-use ballast_tests::process::{self, PATIENCE, Signal};
+use ballast_tests::process::{self, Signal, WAIT_TIMEOUT};
 use ballast_tests::{initiator, tools};
 
 use crate::rig::{MIB, Model, Session, disk, refuses, snapshot_names, volume, wait_unused};
@@ -18,7 +18,7 @@ fn next_second(cluster: &Cluster) -> Result<u64> {
         let last = disk(cluster).ok()?["rewind"]["available"].as_array()?.last()?["last_s"].as_u64()?;
         Some(last >= second)
     };
-    ensure!(process::wait_until(PATIENCE, || is_available() == Some(true)), "{}", disk(cluster)?);
+    ensure!(process::wait_until(WAIT_TIMEOUT, || is_available() == Some(true)), "{}", disk(cluster)?);
     Ok(second)
 }
 
@@ -30,11 +30,11 @@ fn follow(output: &str, after: &str) -> Result<String> {
         "ballast() {{ \"$0\" \"$@\"; }}; ballast volume {}",
         line.split(['`', '\n']).next().unwrap_or_default()
     );
-    process::run(Command::new("bash").args(["-c", &script]).arg(tools::ballast()?), PATIENCE)
+    process::run(Command::new("bash").args(["-c", &script]).arg(tools::ballast()?), WAIT_TIMEOUT)
 }
 
 fn kill_leader(cluster: &mut Cluster) -> Result<()> {
-    let status = cluster.wait_whole(PATIENCE)?;
+    let status = cluster.wait_whole(WAIT_TIMEOUT)?;
     let leader = status.volume("disk").and_then(|disk| disk.leader()).context("no leader")?;
     let pid = cluster.kill(leader)?;
     cluster.wait_replaced(leader, pid).map(drop)
@@ -45,7 +45,7 @@ pub(crate) fn rewind_and_undo() -> Result<()> {
     refuses(&cluster, "rewind plain --to @1", "has no rewind window")?;
     refuses(&cluster, "set plain --rewind-window 300h", "the longest rewind window")?;
     volume(&cluster, "create disk 8Mi --rewind-window 10m --rewind-budget 1Gi")?;
-    cluster.wait_whole(PATIENCE)?;
+    cluster.wait_whole(WAIT_TIMEOUT)?;
     let good = Model(vec![0; 8 * MIB]).changed(&cluster, 1)?;
     let second = next_second(&cluster)?;
     let bad = good.changed(&cluster, 2)?;
@@ -89,7 +89,7 @@ fn expect_withheld(cluster: &Cluster) -> Result<String> {
     let detail = disk["detail"].as_str().unwrap_or_default();
     ensure!(disk["state"] == "Offline" && detail.contains("revert is unfinished"), "{disk}");
     // The other volume shows that the target is up.
-    ensure!(process::wait_until(PATIENCE, || initiator::capacity(&cluster.url("other")).is_ok()));
+    ensure!(process::wait_until(WAIT_TIMEOUT, || initiator::capacity(&cluster.url("other")).is_ok()));
     ensure!(initiator::capacity(&cluster.url("disk")).is_err(), "a half-reverted volume is served");
     for line in ["snapshot create disk mixed", "snapshot group mixed other disk", "snapshot rollback disk old"] {
         refuses(cluster, line, "is unfinished")?;
@@ -108,7 +108,7 @@ fn stop_midway(cluster: &Cluster, source: &[&str]) -> Result<Child> {
     let before = written()?;
     let mut command = cluster.ballast(&["volume", "revert", "disk"])?;
     let mut child = command.args(source).stdout(Stdio::null()).stderr(Stdio::piped()).spawn()?;
-    let has_written = process::wait_until(PATIENCE, || {
+    let has_written = process::wait_until(WAIT_TIMEOUT, || {
         process::signal(child.id(), Signal::CONT);
         std::thread::sleep(Duration::from_millis(2));
         process::signal(child.id(), Signal::STOP);
@@ -145,7 +145,7 @@ pub(crate) fn killed() -> Result<()> {
     fs::remove_dir_all(cluster.data_dir().join("registry"))?;
     cluster.spawn()?;
     let is_back = || ["disk", "other"].iter().all(|name| snapshot_names(&cluster, name).is_ok());
-    ensure!(process::wait_until(PATIENCE, is_back), "{:?}", cluster.status());
+    ensure!(process::wait_until(WAIT_TIMEOUT, is_back), "{:?}", cluster.status());
     let output = follow(&expect_withheld(&cluster)?, "if it has stopped")?;
     old.expect(&cluster, "disk")?;
     follow(&output, "to undo")?;
@@ -164,7 +164,7 @@ fn filled_by_a_neighbour() -> Result<()> {
     let size = cluster.pools()?[0].capacity_bytes.context("no capacity")? as usize * 23 / 100 / MIB * MIB;
     volume(&cluster, &format!("create disk {size}"))?;
     volume(&cluster, &format!("create neighbour {size}"))?;
-    cluster.wait_whole(PATIENCE)?;
+    cluster.wait_whole(WAIT_TIMEOUT)?;
     let old = Model::fill(&cluster, size, 1)?;
     volume(&cluster, "snapshot create disk old")?;
     let new = Model::fill(&cluster, size, 2)?;
@@ -189,7 +189,7 @@ fn full_of_history() -> Result<()> {
     let mut cluster = Cluster::start(Options { pools: 1, replicas: 1, pool_size: "256Mi", ..volumes })?;
     let size = cluster.pools()?[0].capacity_bytes.context("no capacity")? as usize * 23 / 100 / MIB * MIB;
     volume(&cluster, &format!("create disk {size} --rewind-window 10m --rewind-budget 1Gi"))?;
-    cluster.wait_whole(PATIENCE)?;
+    cluster.wait_whole(WAIT_TIMEOUT)?;
     let good = Model::fill(&cluster, size, 1)?;
     let second = next_second(&cluster)?;
     Model::fill(&cluster, size, 2)?;
@@ -199,7 +199,7 @@ fn full_of_history() -> Result<()> {
     let advice = volume(&cluster, &format!("rewind disk --to @{second}")).err().context("it fits")?.to_string();
     ensure!(snapshot_names(&cluster, "disk")?.is_empty(), "{advice}");
     follow(&advice, "delete all other seconds")?;
-    ensure!(process::wait_until(PATIENCE, || follow(&advice, "has free space").is_ok()), "{advice}");
+    ensure!(process::wait_until(WAIT_TIMEOUT, || follow(&advice, "has free space").is_ok()), "{advice}");
     good.expect(&cluster, "disk")
 }
 
@@ -208,7 +208,10 @@ pub(crate) fn to_backup() -> Result<()> {
     let directory = cluster.scratch().join("repository");
     let repository = directory.to_string_lossy();
     let mut old = Model::fill(&cluster, 18 * MIB, 1)?.changed(&cluster, 1)?;
-    process::run(&mut cluster.ballast(&["backup", "create", "disk", "--name", "one", "-r", &repository])?, PATIENCE)?;
+    process::run(
+        &mut cluster.ballast(&["backup", "create", "disk", "--name", "one", "-r", &repository])?,
+        WAIT_TIMEOUT,
+    )?;
     volume(&cluster, "grow disk 20Mi")?;
     old.0.resize(20 * MIB, 0);
     let new = Model::fill(&cluster, 20 * MIB, 2)?;
@@ -223,7 +226,7 @@ pub(crate) fn to_backup() -> Result<()> {
 
     fs::rename(&aside, &data)?;
     kill_midway(&cluster, &["--backup", "one", "-r", &repository])?;
-    let deleted = process::run(&mut cluster.ballast(&["backup", "delete", "one", "-r", &repository])?, PATIENCE);
+    let deleted = process::run(&mut cluster.ballast(&["backup", "delete", "one", "-r", &repository])?, WAIT_TIMEOUT);
     ensure!(deleted.is_err_and(|error| error.to_string().contains("is unfinished")));
     // The command that cancels follows the one that finishes.
     follow(&volume(&cluster, "list")?, "--repository")?;

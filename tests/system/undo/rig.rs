@@ -7,7 +7,7 @@ use std::process::{Child, ChildStdout, Stdio};
 use anyhow::{Context, Result, bail, ensure};
 use ballast_test_support::Rng;
 use ballast_tests::cluster::Cluster;
-use ballast_tests::process::{self, PATIENCE};
+use ballast_tests::process::{self, WAIT_TIMEOUT};
 use ballast_tests::runner::{Outcome, TestResult};
 use ballast_tests::{initiator, skip_if, tools};
 use serde_json::Value;
@@ -22,7 +22,7 @@ pub(crate) fn with_qemu(test: fn() -> Result<()>) -> TestResult {
 
 /// Runs `ballast volume` with the words of `line`.
 pub(crate) fn volume(cluster: &Cluster, line: &str) -> Result<String> {
-    process::run(&mut cluster.ballast(&format!("volume {line}").split(' ').collect::<Vec<_>>())?, PATIENCE)
+    process::run(&mut cluster.ballast(&format!("volume {line}").split(' ').collect::<Vec<_>>())?, WAIT_TIMEOUT)
 }
 
 /// The command must fail, and print `expected`.
@@ -112,7 +112,7 @@ impl Model {
             let verb = if fill == 0 { "discard".to_owned() } else { format!("write -P {fill}") };
             command.arg("-c").arg(format!("{verb} {start} {len}"));
         }
-        process::run(command.arg(cluster.url("disk")), PATIENCE)?;
+        process::run(command.arg(cluster.url("disk")), WAIT_TIMEOUT)?;
         Ok(Self(bytes))
     }
 
@@ -127,6 +127,9 @@ impl Model {
 }
 
 pub(crate) fn wait_unused(cluster: &Cluster) -> Result<()> {
-    ensure!(process::wait_until(PATIENCE, || disk(cluster).is_ok_and(|disk| disk["sessions"] == 0)), "a session stays");
+    ensure!(
+        process::wait_until(WAIT_TIMEOUT, || disk(cluster).is_ok_and(|disk| disk["sessions"] == 0)),
+        "a session stays"
+    );
     Ok(())
 }

@@ -10,12 +10,12 @@ use anyhow::{Context, Result};
 use ballast_test_support::Rng;
 
 use crate::cluster::Cluster;
-use crate::process::{PATIENCE, Signal, signal};
+use crate::process::{Signal, WAIT_TIMEOUT, signal};
 use crate::runner;
 
 /// A fault to inject.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Strike {
+pub enum ProcessFault {
     /// Kills a random pool.
     Pool,
     /// Kills the pool that leads the volume.
@@ -30,10 +30,12 @@ pub enum Strike {
     Everything,
 }
 
-use Strike::{Everything, Leader, LeaderAndTarget, LeaderFrozen, Pool, Target};
+/// The released name.
+pub use ProcessFault as Strike;
+use ProcessFault::{Everything, Leader, LeaderAndTarget, LeaderFrozen, Pool, Target};
 
 /// The relative frequency of each fault. The first round injects each once, so that a short run covers them all.
-const WEIGHTS: [(Strike, u64); 6] =
+const WEIGHTS: [(ProcessFault, u64); 6] =
     [(Leader, 6), (Target, 4), (Pool, 4), (LeaderAndTarget, 2), (LeaderFrozen, 2), (Everything, 1)];
 
 /// A series of injected faults.
@@ -84,16 +86,16 @@ impl Campaign {
     }
 
     /// Chooses the next fault.
-    pub fn choose(&mut self) -> Strike {
+    pub fn choose(&mut self) -> ProcessFault {
         let turn = self.turn;
         self.turn += 1;
-        if let Some((strike, _)) = WEIGHTS.get(turn) {
-            return *strike;
+        if let Some((fault, _)) = WEIGHTS.get(turn) {
+            return *fault;
         }
         let mut left = self.random.below(WEIGHTS.iter().map(|(_, weight)| weight).sum());
-        for (strike, weight) in WEIGHTS {
+        for (fault, weight) in WEIGHTS {
             if left < weight {
-                return strike;
+                return fault;
             }
             left -= weight;
         }
@@ -101,13 +103,18 @@ impl Campaign {
     }
 
     /// Error context that names the current fault and the settings to reproduce it.
-    pub fn place(&self, fault: Strike) -> String {
-        format!("strike {}: {fault:?}, {}", self.turn - 1, self.settings())
+    pub fn place(&self, fault: ProcessFault) -> String {
+        format!("fault {}: {fault:?}, {}", self.turn - 1, self.settings())
     }
 
     /// Injects a fault, and waits until the cluster is healthy again.
-    pub fn strike(&mut self, cluster: &mut Cluster, volume: &str, fault: Strike) -> Result<()> {
+    pub fn inject(&mut self, cluster: &mut Cluster, volume: &str, fault: ProcessFault) -> Result<()> {
         inject(cluster, volume, fault, &mut self.random).with_context(|| self.place(fault))
+    }
+
+    /// The released name of [`Self::inject`].
+    pub fn strike(&mut self, cluster: &mut Cluster, volume: &str, fault: ProcessFault) -> Result<()> {
+        self.inject(cluster, volume, fault)
     }
 
     /// Sleeps for a random time of up to one second.
@@ -116,9 +123,9 @@ impl Campaign {
     }
 }
 
-fn inject(cluster: &mut Cluster, volume: &str, fault: Strike, random: &mut Rng) -> Result<()> {
+fn inject(cluster: &mut Cluster, volume: &str, fault: ProcessFault, random: &mut Rng) -> Result<()> {
     // The volume may briefly have no leader if a busy machine has stalled it.
-    let status = cluster.wait_whole(PATIENCE)?;
+    let status = cluster.wait_whole(WAIT_TIMEOUT)?;
     let leader =
         status.volume(volume).and_then(|volume| volume.leader()).context("the volume has no leader")?.to_owned();
     let pools = status.pool_names();
@@ -144,7 +151,7 @@ fn inject(cluster: &mut Cluster, volume: &str, fault: Strike, random: &mut Rng) 
         for (_, pid) in &pids {
             signal(*pid, Signal::CONT);
         }
-        return cluster.wait_whole(PATIENCE).map(drop);
+        return cluster.wait_whole(WAIT_TIMEOUT).map(drop);
     }
     for (_, pid) in &pids {
         signal(*pid, Signal::KILL);
