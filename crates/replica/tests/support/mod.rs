@@ -199,7 +199,9 @@ impl Group {
         }
         let before = self.status(leader).await.unwrap();
         client.send(client.write_op(1, data));
+        let sent = std::time::Instant::now();
         while self.status(leader).await.unwrap().last_index == before.last_index {
+            assert!(sent.elapsed() < Duration::from_secs(60), "the write was not appended; before it: {before:?}");
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
         drop(client);
