@@ -5,6 +5,8 @@
 //! ```
 //! The rename commits the removal. After a crash, the next start deletes the renamed directory.
 
+use std::fs;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use ballast_api::control::PoolStatus;
@@ -57,8 +59,11 @@ impl Cluster {
         // One status can miss a replica that is marked as failed at that moment.
         let (_, again) = self.healthy_status(node).await?;
         status.replicas.extend(again.replicas);
-        if let Some(file) = self.dir.pool_files(name)?.into_iter().find(|file| !is_device(&status, file)) {
-            return Err(RemovalError::ForeignFile(file));
+        let pid = node.status.borrow().pid;
+        for file in self.dir.pool_files(name)? {
+            if !pid.is_some_and(|pid| is_device(&status, pid, &file)) {
+                return Err(RemovalError::ForeignFile(file));
+            }
         }
         let volumes = self.volumes_using(id, &status);
         if !volumes.is_empty() {
@@ -108,25 +113,57 @@ impl Cluster {
     }
 }
 
+/// A path proves nothing: another file may have been moved there since the pool opened its device.
+fn is_device(status: &PoolStatus, pid: u32, file: &Path) -> bool {
+    has_device_name(status, file) && is_open_in(pid, file)
+}
+
+/// False if the file or the process cannot be examined.
+fn is_open_in(pid: u32, file: &Path) -> bool {
+    let identity = |path: &Path| fs::metadata(path).ok().map(|meta| (meta.dev(), meta.ino()));
+    let Some(wanted) = identity(file) else { return false };
+    let Ok(descriptors) = fs::read_dir(format!("/proc/{pid}/fd")) else { return false };
+    descriptors.flatten().any(|descriptor| identity(&descriptor.path()) == Some(wanted))
+}
+
 /// Compares only file names, because `pool grow` may have reached the data directory by another path.
-fn is_device(status: &PoolStatus, file: &Path) -> bool {
+fn has_device_name(status: &PoolStatus, file: &Path) -> bool {
     let is_file = |path: &str| Path::new(path).file_name() == file.file_name();
     status.devices.iter().any(|device| is_file(&device.path) || device.sides.iter().any(|leg| is_file(&leg.path)))
 }
 
 #[cfg(test)]
 mod tests {
-    use ballast_api::control::ReplicaStatus;
+    use ballast_api::control::{DeviceStatus, ReplicaStatus};
 
     use super::*;
     use crate::cluster::fake::Fixture;
+
+    #[test]
+    fn a_file_that_replaced_a_device_is_foreign_but_a_link_to_the_device_is_not() {
+        let temp = tempfile::tempdir().unwrap();
+        let (path, moved) = (temp.path().join("disk-0.img"), temp.path().join("moved.img"));
+        let device = DeviceStatus { path: path.display().to_string(), ..DeviceStatus::default() };
+        let status = PoolStatus { devices: vec![device], ..PoolStatus::default() };
+        let pid = std::process::id();
+        let _open = fs::File::create(&path).unwrap();
+        assert!(is_device(&status, pid, &path));
+
+        fs::rename(&path, &moved).unwrap();
+        fs::write(&path, "the last copy").unwrap();
+        assert!(!is_device(&status, pid, &path));
+
+        fs::remove_file(&path).unwrap();
+        std::os::unix::fs::symlink(&moved, &path).unwrap();
+        assert!(is_device(&status, pid, &path));
+    }
 
     #[tokio::test]
     async fn a_pool_that_may_hold_data_is_kept() {
         let fixture = Fixture::new();
         let mut session = fixture.all_up().await;
         let directory = fixture.dir.pool("pool-0");
-        std::fs::create_dir(&directory).unwrap();
+        fs::create_dir(&directory).unwrap();
 
         let unknown = VolumeId::random();
         let failed = ReplicaStatus { volume: unknown.to_bytes(), role: "failed".into(), ..ReplicaStatus::default() };
@@ -137,7 +174,7 @@ mod tests {
         fixture.pools[0].state().replicas.clear();
         assert_eq!(session.cluster.remove_pool("pool-0").await.unwrap(), ["db"]);
 
-        std::fs::write(directory.join("disk-7.img"), "data").unwrap();
+        fs::write(directory.join("disk-7.img"), "data").unwrap();
         assert!(matches!(session.cluster.remove_pool("pool-0").await, Err(RemovalError::ForeignFile(_))));
 
         session.kill(0).await;
