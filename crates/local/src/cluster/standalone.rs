@@ -181,17 +181,50 @@ async fn form(
 
 #[cfg(test)]
 mod tests {
+    use ballast_api::control::SnapshotRef;
+
     use super::*;
     use crate::cluster::fake::Fixture;
+
+    fn peers_of(fixture: &Fixture) -> BTreeMap<PoolId, Endpoint> {
+        let mut peers = BTreeMap::new();
+        for (index, pool) in fixture.pools.iter().enumerate() {
+            peers.insert(pool.state().pool.unwrap(), Endpoint::Unix(fixture.dir.socket(&format!("pool-{index}"))));
+        }
+        peers
+    }
+
+    #[tokio::test]
+    async fn an_unfinished_clone_is_not_completed_with_blank_replicas() {
+        let fixture = Fixture::new();
+        let peers = peers_of(&fixture);
+        let _servers = [0, 1, 2].map(|index| fixture.serve(index));
+        let name: VolumeName = "db".parse().unwrap();
+        let run = || create(&peers, &name, ByteSize(4096), None);
+        let set_origin = |origin: Option<SnapshotRef>| {
+            for pool in &fixture.pools {
+                pool.state().replicas.values_mut().for_each(|replica| replica.origin.clone_from(&origin));
+            }
+        };
+        fixture.pools[2].state().refuse_create = true;
+        assert!(matches!(run().await, Err(StandaloneError::Rpc(_))));
+        fixture.pools[2].state().refuse_create = false;
+
+        set_origin(Some(SnapshotRef { volume: vec![7u8; 16].into(), snapshot: vec![8u8; 16].into() }));
+        assert!(matches!(run().await, Err(StandaloneError::Exists(_))));
+        assert_eq!(fixture.replicas(), [1, 1, 0]);
+        assert!(fixture.pools.iter().all(|pool| pool.state().formed.is_empty()));
+
+        // The origin was the only obstacle.
+        set_origin(None);
+        assert!(run().await.unwrap().is_new);
+    }
 
     #[tokio::test]
     async fn a_repeated_creation_resumes_but_never_recreates_a_lost_replica() {
         let fixture = Fixture::new();
-        let mut peers = BTreeMap::new();
+        let peers = peers_of(&fixture);
         let _servers = [0, 1, 2].map(|index| fixture.serve(index));
-        for (index, pool) in fixture.pools.iter().enumerate() {
-            peers.insert(pool.state().pool.unwrap(), Endpoint::Unix(fixture.dir.socket(&format!("pool-{index}"))));
-        }
         let name: VolumeName = "db".parse().unwrap();
         let run = |bytes| create(&peers, &name, ByteSize(bytes), None);
 
