@@ -11,6 +11,7 @@
 //! backups                   the backup history, and the markers of incomplete restores
 //! datadir, rpc, parent      the data directory, gRPC clients, the parent-death signal
 //! standby                   the records of standby volumes, as plain data
+//! delay                     the doubling delay between retries
 //! report, names, size       plain data
 //! ```
 //!
@@ -19,6 +20,7 @@
 pub mod backups;
 pub mod cluster;
 pub mod datadir;
+mod delay;
 mod intents;
 pub mod names;
 pub mod parent;

@@ -23,6 +23,7 @@ use super::error::{SnapshotError, VolumeError};
 use super::leader::{Change, leader_among};
 use super::reconcile::PoolScan;
 use super::{Cluster, Location};
+use crate::delay::doubled;
 use crate::intents::{self, PendingSnapshot, now_s};
 use crate::names::VolumeName;
 
@@ -75,7 +76,7 @@ impl Cluster {
                 result => return result,
             }
             tokio::time::sleep(delay).await;
-            delay = (delay * 2).min(MAX_DELAY);
+            delay = doubled(delay, 1, MAX_DELAY);
         }
     }
 

@@ -10,6 +10,7 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 
 use super::Cluster;
+use crate::delay::doubled;
 use crate::report::ProcessState;
 
 const INITIAL_DELAY: Duration = Duration::from_millis(20);
@@ -39,7 +40,6 @@ async fn configure_loop(cluster: Arc<Cluster>, index: usize) {
         let start =
             status.wait_for(|status| status.state == ProcessState::Running && status.starts != configured).await;
         let Ok(start) = start.map(|status| status.starts) else { return };
-        let mut delay = INITIAL_DELAY;
         for attempt in 1u32.. {
             match cluster.configure(node).await {
                 // If the process restarted during the call, its successor must be configured too.
@@ -57,10 +57,9 @@ async fn configure_loop(cluster: Arc<Cluster>, index: usize) {
                 Err(_) => {}
             }
             let replaced = status.wait_for(|status| status.state != ProcessState::Running || status.starts != start);
-            if tokio::time::timeout(delay, replaced).await.is_ok() {
+            if tokio::time::timeout(doubled(INITIAL_DELAY, attempt - 1, MAX_DELAY), replaced).await.is_ok() {
                 break;
             }
-            delay = (delay * 2).min(MAX_DELAY);
         }
     }
 }

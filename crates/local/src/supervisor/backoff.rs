@@ -6,6 +6,8 @@
 
 use std::time::Duration;
 
+use crate::delay::doubled;
+
 /// A run this long counts as healthy, and resets the failure count.
 pub(crate) const HEALTHY_AFTER: Duration = Duration::from_secs(30);
 /// The longest wait between two starts.
@@ -27,7 +29,7 @@ impl Backoff {
         }
         let wait = match self.failures {
             0 => Duration::ZERO,
-            n => SECOND_WAIT.saturating_mul(1u32.checked_shl(n - 1).unwrap_or(u32::MAX)).min(MAX_WAIT),
+            n => doubled(SECOND_WAIT, n - 1, MAX_WAIT),
         };
         self.failures = self.failures.saturating_add(1);
         wait
