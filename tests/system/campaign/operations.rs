@@ -1,6 +1,6 @@
 //! What users do during the faults. A new feature joins the campaign by adding an operation here.
 
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, ensure};
 use ballast_api::Frontend;
 use ballast_test_support::Rng;
 
@@ -15,7 +15,7 @@ pub(crate) const OPERATIONS: [(&str, Operation); 22] = [
     ("scale", scale),
     ("scale", scale),
     ("drain", drain),
-    ("drain", drain),
+    ("drain and remove a pool", remove_pool),
     ("repair", |rig, random| rig.complete("volume repair v", random)),
     ("verify", |rig, random| rig.complete("volume verify v", random)),
     ("scrub", |rig, random| rig.attempt("pool scrub start", random).map(drop)),
@@ -47,6 +47,19 @@ fn drain(rig: &mut Rig, random: &mut Rng) -> Result<()> {
     let pool = *random.pick(&rig.holders()?);
     rig.complete(&format!("pool drain pool-{pool}"), random)?;
     rig.run(&format!("pool drain pool-{pool} --cancel")).map(drop)
+}
+
+/// The pool's disks are wiped afterwards, so a block that only they held fails the round.
+fn remove_pool(rig: &mut Rig, random: &mut Rng) -> Result<()> {
+    let pool = *random.pick(&rig.holders()?);
+    let name = format!("pool-{pool}");
+    let line = format!("pool remove {name} --yes");
+    if !rig.attempt(&line, random)? && is_listed(rig, "pool list", &name)? {
+        rig.run(&line)?;
+    }
+    ensure!(!is_listed(rig, "pool list", &name)?, "{name} is still listed");
+    rig.check_volume()?;
+    rig.replace_pool(pool)
 }
 
 fn grow(rig: &mut Rig, random: &mut Rng) -> Result<()> {

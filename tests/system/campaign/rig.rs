@@ -2,6 +2,7 @@
 
 use std::collections::HashMap;
 use std::fs;
+use std::os::unix::fs::symlink;
 use std::path::PathBuf;
 use std::process::{Command, Output};
 use std::thread::{scope, sleep};
@@ -20,7 +21,7 @@ use fuser::BackgroundSession;
 
 use crate::clocks::Clocks;
 use crate::coverage::Handovers;
-use crate::disks::Disks;
+use crate::disks::{Disks, Media};
 use crate::faults::{Fault, Injector, NORMAL_FLUSH};
 use crate::fuse::{PoolDirectory, file_name};
 use crate::network::Network;
@@ -85,9 +86,7 @@ impl Rig {
         let (mounts, disks, snapshots) = Default::default();
         let network = Network::start(&cluster.data_dir(), POOLS.len(), has_storage)?;
         let rotting = seed as usize % POOLS.len();
-        let mut up = cluster.up_command()?;
-        let clocks = Clocks::attach(&mut up, cluster.scratch())?;
-        network.configure(&mut up)?;
+        let clocks = Clocks::create(cluster.scratch())?;
         let mut rig = Self {
             load: None,
             workers: Vec::new(),
@@ -104,9 +103,11 @@ impl Rig {
             has_standby,
             handovers: HashMap::new(),
         };
-        POOLS.into_iter().try_for_each(|(count, legs)| rig.create_pool(count, legs))?;
-        rig.cluster.spawn_command(up)?;
-        rig.cluster.wait_whole(TIMEOUT)?;
+        for pool in 0..POOLS.len() {
+            rig.mount_disks(pool)?;
+            rig.create_pool(pool)?;
+        }
+        rig.up()?;
         rig.load = Some(CheckedLoad::start(&rig.options)?);
         rig.load()?.wait_progress(500, TIMEOUT)?;
         rig.hand_over()?;
@@ -127,20 +128,62 @@ impl Rig {
         self.cluster.wait_replaced(pair.serving.name, pair.serving.pid).map(drop)
     }
 
-    fn create_pool(&mut self, count: u64, legs: u64) -> Result<()> {
-        let (name, disks) = (format!("pool-{}", self.disks.len()), Disks::default());
-        let path = self.cluster.data_dir().join("pools").join(&name);
+    fn up(&mut self) -> Result<()> {
+        let mut up = self.cluster.up_command()?;
+        self.clocks.attach(&mut up)?;
+        self.network.configure(&mut up)?;
+        self.cluster.spawn_command(up)?;
+        self.cluster.wait_whole(TIMEOUT)?;
+        self.wait_online()
+    }
+
+    fn wait_online(&self) -> Result<()> {
+        let is_online = || self.cluster.pools().is_ok_and(|pools| pools.iter().all(|pool| pool.state == "Online"));
+        ensure!(process::wait_until(TIMEOUT, is_online), "a pool did not recover: {:?}", self.cluster.pools());
+        Ok(())
+    }
+
+    /// The pool's directory is a link to it, because `pool remove` refuses a mount point.
+    fn mount_point(&self, pool: usize) -> PathBuf {
+        self.cluster.scratch().join(format!("disks/pool-{pool}"))
+    }
+
+    fn mount_disks(&mut self, pool: usize) -> Result<()> {
+        let (count, legs) = POOLS[pool];
+        let (path, disks) = (self.mount_point(pool), Disks::default());
         fs::create_dir_all(&path)?;
         let files = PoolDirectory { disks: disks.clone(), count, disk_bytes: POOL_BYTES * legs / count };
         self.mounts
             .push(fuser::spawn_mount(files, &path, &fuser::Config::default()).context("cannot mount the disks")?);
+        self.disks.push(disks);
+        Ok(())
+    }
+
+    fn create_pool(&self, pool: usize) -> Result<()> {
+        let (count, legs) = POOLS[pool];
+        let (name, pools) = (format!("pool-{pool}"), self.cluster.data_dir().join("pools"));
+        let path = pools.join(&name);
+        fs::create_dir_all(pools)?;
+        symlink(self.mount_point(pool), &path).with_context(|| format!("cannot link the directory of {name}"))?;
         let mut create = Command::new(tools::ballast()?);
         create.args(["pool", "create", "--name", &name, "--sides", &legs.to_string()]);
         (0..count).for_each(|disk| _ = create.arg("--device").arg(path.join(file_name(disk))));
         process::run(&mut create, TIMEOUT)?;
-        disks.media().flush_delay = NORMAL_FLUSH;
-        self.disks.push(disks);
+        self.disks[pool].media().flush_delay = NORMAL_FLUSH;
         Ok(())
+    }
+
+    /// Wipes the disks of a removed pool and creates a new one on them. Only a restart of the cluster adds a pool.
+    pub(crate) fn replace_pool(&mut self, pool: usize) -> Result<()> {
+        let now = self.record()?;
+        self.log_out()?;
+        self.cluster.stop()?;
+        *self.disks[pool].media() = Media::default();
+        self.create_pool(pool)?;
+        self.up()?;
+        // A standby refuses logins until it has found the owner.
+        self.pair()?;
+        self.log_in(&now)
     }
 
     pub(crate) fn load(&mut self) -> Result<&mut CheckedLoad> {
@@ -220,8 +263,7 @@ impl Rig {
                 handovers.completed.count(is_handed_over);
             }
         }
-        let is_online = || self.cluster.pools().is_ok_and(|pools| pools.iter().all(|pool| pool.state == "Online"));
-        ensure!(process::wait_until(TIMEOUT, is_online), "a pool did not recover: {:?}", self.cluster.pools());
+        self.wait_online()?;
         Ok(output)
     }
 
