@@ -20,7 +20,8 @@ async fn await_status(group: &Group, node: usize, is_reached: impl Fn(&ReplicaSt
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     };
-    tokio::time::timeout(Duration::from_secs(60), wait).await.unwrap();
+    let result = tokio::time::timeout(Duration::from_secs(60), wait).await;
+    assert!(result.is_ok(), "node {node} stays at {:?}", group.status(node).await);
 }
 
 /// The verdict on deleting the replica of `node`.
@@ -98,6 +99,7 @@ async fn fork_and_salvage(has_diverged: bool) {
     group.set_peers().await;
     group.open(TargetId::random(), true).await.1.write(1, block(1, 2)).await.unwrap();
     await_status(&group, intact, |status| status.applied_index == status.last_index).await;
+    let lost_term = group.status(intact).await.unwrap().term;
     for node in [intact, reverted] {
         group.nodes[node].stop().await;
     }
@@ -106,14 +108,17 @@ async fn fork_and_salvage(has_diverged: bool) {
         group.nodes[node].start().await;
     }
     group.set_peers().await;
-    // Their term must exceed the term that the reverted replica has lost.
-    for _ in 0..2 {
+    // Their term must exceed the lost one, or the intact replica wins and they are the forked ones. An election on
+    // a slow disk can take several terms.
+    loop {
         let (leader, _) = group.open(TargetId::random(), true).await;
+        if group.status(leader).await.unwrap().term > lost_term + 1 {
+            break;
+        }
         group.nodes[leader].stop().await;
         group.nodes[leader].start().await;
         group.set_peers().await;
     }
-    drop(group.open(TargetId::random(), true).await);
 
     let pool = Pool::open(std::slice::from_ref(&group.nodes[intact].device), OpenOptions::default()).unwrap();
     let store = pool.replica(group.volume).unwrap();

@@ -194,9 +194,10 @@ impl Group {
         mut client: Client,
         data: Bytes,
     ) -> ReplicaStatus {
-        for n in [1, 2] {
-            self.nodes[(leader + n) % 3].stop().await;
-        }
+        let [first, second] = [1, 2].map(|n| (leader + n) % 3);
+        self.nodes[first].stop().await;
+        // Closing the whole pool can outlast the leader's lease, and the write would then be refused.
+        self.nodes[second].members.upgrade().unwrap().stop().await;
         let before = self.status(leader).await.unwrap();
         client.send(client.write_op(1, data));
         let sent = std::time::Instant::now();
@@ -205,7 +206,9 @@ impl Group {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
         drop(client);
-        self.nodes[leader].stop().await;
+        for n in [second, leader] {
+            self.nodes[n].stop().await;
+        }
         before
     }
 
