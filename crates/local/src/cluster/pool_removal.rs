@@ -55,10 +55,7 @@ impl Cluster {
         if self.pools().count() == 1 {
             return Err(RemovalError::Last(name.to_owned()));
         }
-        let (id, mut status) = self.healthy_status(node).await?;
-        // One status can miss a replica that is marked as failed at that moment.
-        let (_, again) = self.healthy_status(node).await?;
-        status.replicas.extend(again.replicas);
+        let (id, status) = self.healthy_status(node).await?;
         let pid = node.status.borrow().pid;
         for file in self.dir.pool_files(name)? {
             if !pid.is_some_and(|pid| is_device(&status, pid, &file)) {

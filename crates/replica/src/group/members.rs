@@ -112,6 +112,18 @@ impl Members {
         failed.iter().map(|(volume, failure)| (*volume, failure.why.clone())).collect()
     }
 
+    /// [`Self::all`] and [`Self::failed`] at one instant. A replica that is failing or restarting is in exactly one.
+    pub(crate) fn inventory(&self) -> (Vec<Arc<Member>>, Vec<(VolumeId, String)>) {
+        // A replica enters one map before it leaves the other, and can do only one of those while this lock is held.
+        let running = self.running.read().unwrap_or_else(PoisonError::into_inner);
+        let mut failed = self.failed();
+        failed.retain(|(volume, _)| !running.contains_key(volume));
+        let mut members: Vec<_> = running.values().cloned().collect();
+        drop(running);
+        members.sort_by_key(|member| member.volume());
+        (members, failed)
+    }
+
     /// Responds to another pool's idle check. The followers that confirm it go quiet.
     pub fn confirm_idle(&self, request: &[u8]) -> Result<Vec<u8>, DecodeError> {
         let is_open = self.pool.check_open().is_ok();

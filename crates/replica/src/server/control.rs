@@ -300,15 +300,11 @@ impl PoolControl for ControlService {
     }
 
     async fn status(&self, request: Request<Empty>) -> Result<Response<PoolStatus>, Status> {
-        // Read in this order, so that a replica that starts meanwhile is in both lists rather than
-        // in neither.
-        let mut failed = self.members.failed();
-        let running = self.members.all();
+        let (running, failed) = self.members.inventory();
         if self.members.is_stopping() {
             // A replica that is missing from the list would be treated as lost, and rebuilt.
             return Err(Status::unavailable("the pool is shutting down"));
         }
-        failed.retain(|(volume, _)| running.iter().all(|member| member.volume() != *volume));
         let snapshots_of = request.metadata().get_bin(SNAPSHOTS_OF).and_then(|value| value.to_bytes().ok());
         let max_snapshots = |member: &Member| match &snapshots_of {
             // Placement needs to know whether there is any.
