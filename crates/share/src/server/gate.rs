@@ -5,12 +5,13 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
+use ballast_rpc::accept::{Acceptor, Limits, Slot};
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use rustix::net::sockopt;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 use tracing::{debug, info, warn};
 
@@ -22,8 +23,6 @@ use crate::records::{Clients, MAX_CLIENTS};
 
 /// Per port. A node has at most 16 connections, with the mount option `nconnect`.
 const MAX_CONNECTIONS: usize = 20 * MAX_CLIENTS;
-/// Connections that are not admitted yet. Each may wait for [`ADMISSION_TIMEOUT`].
-const MAX_STRANGERS: usize = 256;
 /// After a move, a node's NFS client often connects before its plugin has logged in.
 const ADMISSION_TIMEOUT: Duration = Duration::from_secs(3);
 const BUFFER_BYTES: usize = 256 << 10;
@@ -52,22 +51,23 @@ impl Gate {
     }
 
     pub(super) async fn serve(&self, logins: TcpListener, connections: TcpListener) -> Infallible {
-        let (new_logins, new_connections) = (Semaphore::new(MAX_STRANGERS), Semaphore::new(MAX_STRANGERS));
+        let logins = Acceptor::new(logins, Limits::auxiliary("NFS login", MAX_CONNECTIONS, ADMISSION_TIMEOUT));
+        let connections = Acceptor::new(connections, Limits::data("NFS", MAX_CONNECTIONS, ADMISSION_TIMEOUT));
         tokio::select! {
-            never = accept(logins, |stream, peer| self.login(stream, peer, &new_logins)) => never,
-            never = accept(connections, |stream, peer| self.connection(stream, peer, &new_connections)) => never,
+            never = serve_each(logins, |stream, peer, slot| self.login(stream, peer, slot)) => never,
+            never = serve_each(connections, |stream, peer, slot| self.connection(stream, peer, slot)) => never,
         }
     }
 
-    async fn login(&self, mut stream: TcpStream, peer: IpAddr, strangers: &Semaphore) -> io::Result<()> {
-        let waiting = strangers.try_acquire().map_err(io::Error::other)?;
+    async fn login(&self, mut stream: TcpStream, peer: IpAddr, mut slot: Slot) -> io::Result<()> {
         let mut text = [0; SECRET_BYTES];
-        timeout(ADMISSION_TIMEOUT, stream.read_exact(&mut text)).await??;
+        slot.guard(stream.read_exact(&mut text)).await??;
         let text = String::from_utf8_lossy(&text);
         if let Some(id) = text.strip_prefix(probe::PREFIX) {
-            return timeout(PEER_TIMEOUT, stream.write_u8(self.observe(id).await as u8)).await?;
+            slot.set_anonymous();
+            let state = slot.guard(self.observe(id)).await?;
+            return timeout(PEER_TIMEOUT, stream.write_u8(state as u8)).await?;
         }
-        drop(waiting);
         // Ends the login soon after the node stops acknowledging. A live one would have given up by then.
         sockopt::set_tcp_user_timeout(&stream, TIMEOUT.as_millis().try_into().unwrap_or(u32::MAX))?;
         let secret: Secret = text.parse().map_err(io::Error::other)?;
@@ -77,6 +77,7 @@ impl Gate {
             node.is_some()
         });
         if let Some(node) = node {
+            slot.set_trusted();
             info!(%node, %peer, "admitted");
             while self.admissions.borrow().source_for(peer).is_some() {
                 timeout(PEER_TIMEOUT, stream.write_u8(ACCEPTED)).await??;
@@ -103,16 +104,14 @@ impl Gate {
         }
     }
 
-    async fn connection(&self, stream: TcpStream, peer: IpAddr, strangers: &Semaphore) -> io::Result<()> {
+    async fn connection(&self, stream: TcpStream, peer: IpAddr, mut slot: Slot) -> io::Result<()> {
         let mut admissions = self.admissions.subscribe();
-        if admissions.borrow().source_for(peer).is_none() {
-            let _waiting = strangers.try_acquire().map_err(io::Error::other)?;
-            _ = timeout(ADMISSION_TIMEOUT, admissions.wait_for(|now| now.source_for(peer).is_some())).await;
-        }
+        _ = slot.guard(async { admissions.wait_for(|now| now.source_for(peer).is_some()).await.is_ok() }).await;
         let Some(source) = admissions.borrow().source_for(peer) else {
             warn!(%peer, "refused an NFS connection: no node has logged in from this address");
             return Ok(());
         };
+        slot.set_trusted();
         tokio::select! {
             biased;
             _ = admissions.wait_for(|now| now.source_for(peer) != Some(source)) => Ok(()),
@@ -142,7 +141,7 @@ impl Gate {
     }
 }
 
-async fn accept<F>(listener: TcpListener, serve: impl Fn(TcpStream, IpAddr) -> F) -> Infallible
+async fn serve_each<F>(mut acceptor: Acceptor<TcpListener>, serve: impl Fn(TcpStream, IpAddr, Slot) -> F) -> Infallible
 where
     F: Future<Output = io::Result<()>>,
 {
@@ -154,21 +153,15 @@ where
                     debug!(%error, "connection failed");
                 }
             }
-            accepted = listener.accept(), if open.len() < MAX_CONNECTIONS => {
-                match accepted.and_then(|(stream, peer)| Ok((configure(stream)?, peer))) {
-                    Ok((stream, peer)) => open.push(serve(stream, peer.ip().to_canonical())),
-                    Err(error) => {
-                        warn!(%error, "cannot accept a connection");
-                        sleep(Duration::from_millis(50)).await;
-                    }
-                }
-            }
+            ((stream, peer), slot) = acceptor.accept() => match configure(stream) {
+                Ok(stream) => open.push(serve(stream, peer.ip().to_canonical(), slot)),
+                Err(error) => warn!(%error, "cannot configure a connection"),
+            },
         }
     }
 }
 
 fn configure(stream: TcpStream) -> io::Result<TcpStream> {
-    stream.set_nodelay(true)?;
     sockopt::set_socket_keepalive(&stream, true)?;
     sockopt::set_tcp_keepidle(&stream, PEER_TIMEOUT / 2)?;
     sockopt::set_tcp_keepintvl(&stream, PEER_TIMEOUT / 6)?;
@@ -222,6 +215,27 @@ mod tests {
         tokio::select! {
             _ = async { tokio::join!(gate.serve(logins, connections), ganesha(upstream)) } => unreachable!(),
             _ = async { tokio::join!(test, stranger) } => {}
+        }
+    }
+
+    #[tokio::test]
+    async fn idle_sockets_do_not_keep_a_node_from_logging_in() {
+        let bind = async || TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let (logins, connections, upstream) = (bind().await, bind().await, bind().await);
+        let [login, server] = [&logins, &upstream].map(|listener| listener.local_addr().unwrap());
+        let (mut clients, secret) = (Clients::default(), Secret::generate());
+        clients.add("a", false, Some(&secret)).unwrap();
+        let gate = Gate::new(clients, server, Probes::default());
+        let test = async {
+            let mut idle = Vec::new();
+            for _ in 0..300 {
+                idle.push(TcpStream::connect(login).await.unwrap());
+            }
+            Login::open(login, &secret).await.map(drop)
+        };
+        tokio::select! {
+            never = gate.serve(logins, connections) => match never {},
+            result = test => result.unwrap(),
         }
     }
 
