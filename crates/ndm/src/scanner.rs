@@ -17,7 +17,7 @@ use crate::tree::{Roots, Tree};
 
 /// The total timeout for reading all devices of a scan.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(15);
-/// After this many scans have waited for udev, the next one reports the device from sysfs alone.
+/// After this many scans have waited for udev, later ones report the device from sysfs alone.
 const MAX_UDEV_WAIT_SCANS: u32 = 10;
 
 /// Scans a node's block devices and sparse files.
@@ -29,13 +29,14 @@ pub struct Scanner {
     sparse_dir: Option<PathBuf>,
     probes: Probes,
     smart: Option<Smart>,
-    waited: u32,
+    /// The scans so far of each device that udev has not processed.
+    waited: BTreeMap<String, u32>,
 }
 
 impl Scanner {
     /// Creates a scanner for the named node.
     pub fn new(node: String, roots: Roots, config: Config, sparse_dir: Option<PathBuf>, smart: Option<Smart>) -> Self {
-        Self { node, roots, config, sparse_dir, probes: Probes::new(PROBE_TIMEOUT), smart, waited: 0 }
+        Self { node, roots, config, sparse_dir, probes: Probes::new(PROBE_TIMEOUT), smart, waited: BTreeMap::new() }
     }
 
     /// Translates a device path on the node to its path for this process.
@@ -48,12 +49,20 @@ impl Scanner {
         self.smart.as_ref().map(Smart::results).unwrap_or_default()
     }
 
+    fn select(&mut self, tree: &Tree) -> Selection {
+        let mut selection = select(tree, &self.config, true);
+        let count = |name: &String| (name.clone(), self.waited.get(name).map_or(1, |scans| scans.saturating_add(1)));
+        self.waited = selection.unsettled.iter().map(count).collect();
+        selection.listed.extend(selection.unsettled.extract_if(.., |name| self.waited[name] > MAX_UDEV_WAIT_SCANS));
+        selection.listed.sort();
+        selection
+    }
+
     /// Scans all block devices and sparse files.
     pub async fn scan(&mut self) -> Result<(Scan, Selection), NdmError> {
         let roots = self.roots.clone();
         let tree = tokio::task::spawn_blocking(move || Tree::read(&roots)).await??;
-        let selection = select(&tree, &self.config, self.waited < MAX_UDEV_WAIT_SCANS);
-        self.waited = if selection.unsettled.is_empty() { 0 } else { self.waited + 1 };
+        let selection = self.select(&tree);
         let files = match self.sparse_dir.clone() {
             Some(dir) => tokio::task::spawn_blocking(move || sparse::list(&dir)).await??,
             None => Vec::new(),

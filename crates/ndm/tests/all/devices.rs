@@ -1,5 +1,6 @@
 //! Tests device discovery on typical disk layouts.
 
+use ballast_ndm::Scanner;
 use ballast_ndm::config::Config;
 use ballast_ndm::device::KeyKind;
 
@@ -335,6 +336,25 @@ fn a_device_waits_for_udev_where_udev_runs() {
     // Without udev, the device is reported immediately.
     std::fs::remove_dir(fake.path("udev/data")).unwrap();
     assert_eq!(paths(&fake.scan().0), ["/dev/sdb"]);
+}
+
+#[tokio::test]
+async fn a_device_that_udev_never_processes_is_waited_for_only_once() {
+    let mut fake = Fake::new();
+    let mut scanner = Scanner::new("node".into(), fake.roots(), Config::default(), None, None);
+    let mut listed = Vec::new();
+    for name in ["sdc", "sdb"] {
+        fake.add(disk(name, GIB));
+        std::fs::remove_file(fake.path(&format!("udev/data/b{}", fake.devno(name)))).unwrap();
+        for round in 0..13 {
+            if round == 10 {
+                listed.insert(0, name);
+            }
+            let (scan, selection) = scanner.scan().await.unwrap();
+            assert_eq!(selection.listed, listed);
+            assert_eq!(scan.unsettled, round < 10);
+        }
+    }
 }
 
 #[test]
