@@ -15,6 +15,7 @@ mod ids;
 pub mod k8s;
 mod limits;
 pub mod nvme;
+pub mod pacing;
 pub mod placement;
 pub mod protocol;
 pub mod quantity;

@@ -6,6 +6,7 @@
 use std::time::{Duration, Instant};
 
 use ballast_api::health::ReplicaHealth;
+use ballast_api::pacing::Cooldown;
 
 use crate::step::{self, Plan, Step};
 use crate::view::{Replica, State, View};
@@ -14,9 +15,6 @@ use crate::view::{Replica, State, View};
 pub const SETTLE: Duration = Duration::from_secs(60);
 /// A move that is stuck for this long is abandoned.
 const STUCK_LIMIT: Duration = Duration::from_secs(120);
-/// The wait after an abandoned move. It doubles with each further one, up to [`MAX_BACKOFF`].
-const FIRST_BACKOFF: Duration = Duration::from_secs(10 * 60);
-const MAX_BACKOFF: Duration = Duration::from_secs(6 * 3600);
 
 /// A move, by the Raft ids of its two replicas.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -102,8 +100,7 @@ impl Move {
 pub struct History {
     steady_since: Option<Instant>,
     stuck_since: Option<Instant>,
-    /// When the last move was abandoned, and the wait after it.
-    abandoned: Option<(Instant, Duration)>,
+    abandoned: Cooldown<{ 10 * 60 }, { 6 * 3600 }, { 12 * 3600 }>,
 }
 
 impl History {
@@ -122,20 +119,18 @@ impl History {
 
     /// Records that a move was abandoned.
     pub fn record_failure(&mut self, now: Instant) {
-        let recent = self.abandoned.filter(|(at, _)| now < *at + 2 * MAX_BACKOFF);
-        self.abandoned = Some((now, recent.map_or(FIRST_BACKOFF, |(_, wait)| (2 * wait).min(MAX_BACKOFF))));
+        self.abandoned.record(now);
         (self.steady_since, self.stuck_since) = (None, None);
     }
 
     /// Whether rebalancing may move one of the volume's replicas.
     pub fn may_rebalance(&self, now: Instant) -> bool {
-        self.steady_since.is_some_and(|since| now >= since + SETTLE)
-            && self.abandoned.is_none_or(|(at, wait)| now >= at + wait)
+        self.steady_since.is_some_and(|since| now >= since + SETTLE) && self.abandoned.allows(now)
     }
 
     /// Whether a replica may be moved off a node that is being drained.
     pub fn may_evacuate(&self, now: Instant) -> bool {
-        self.abandoned.is_none_or(|(at, _)| now >= at + SETTLE)
+        self.abandoned.last().is_none_or(|at| now >= at + SETTLE)
     }
 }
 

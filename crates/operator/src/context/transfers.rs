@@ -7,6 +7,7 @@ use std::collections::HashMap;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
+use ballast_api::pacing::Cooldown;
 use ballast_planner::leader::Serving;
 use tokio::time::Instant;
 
@@ -14,19 +15,13 @@ use tokio::time::Instant;
 const SETTLE: Duration = Duration::from_secs(60);
 /// The time between two checks of a volume that has not changed.
 const RECHECK: Duration = Duration::from_secs(10 * 60);
-/// The wait after a transfer. It doubles with each further one, up to [`MAX_BACKOFF`].
-const FIRST_BACKOFF: Duration = Duration::from_secs(10 * 60);
-const MAX_BACKOFF: Duration = Duration::from_secs(6 * 3600);
-/// After this long without a transfer, the back-off starts again from [`FIRST_BACKOFF`].
-const FORGET: Duration = Duration::from_secs(24 * 3600);
 
 /// The history of one volume.
 #[derive(Debug, Default)]
 pub(crate) struct Schedule {
     /// While the volume is steady: its leader and target epoch, and the time of its next check.
     steady: Option<(Serving, Instant)>,
-    /// The time of the last transfer, and the wait after it.
-    transferred: Option<(Instant, Duration)>,
+    transfers: Cooldown<{ 10 * 60 }, { 6 * 3600 }, { 24 * 3600 }>,
     in_use: bool,
 }
 
@@ -35,9 +30,8 @@ impl Schedule {
     pub(crate) fn is_due(&mut self, now: Instant, serving: Option<Serving>) -> bool {
         let unchanged = self.steady.filter(|(before, _)| Some(*before) == serving);
         self.steady = unchanged.or(serving.map(|serving| (serving, now + SETTLE)));
-        let backs_off = self.transferred.is_some_and(|(at, wait)| now < at + wait);
         match &mut self.steady {
-            Some((_, next)) if now >= *next && !backs_off => {
+            Some((_, next)) if now >= *next && self.transfers.allows(now.into()) => {
                 *next = now + RECHECK;
                 true
             }
@@ -60,8 +54,7 @@ impl Schedule {
 
     /// Records a transfer that may have deposed the leader, whether or not it succeeded.
     pub(crate) fn record_transfer(&mut self, now: Instant) {
-        let recent = self.transferred.filter(|(at, _)| now < *at + FORGET);
-        self.transferred = Some((now, recent.map_or(FIRST_BACKOFF, |(_, wait)| (2 * wait).min(MAX_BACKOFF))));
+        self.transfers.record(now.into());
     }
 }
 
@@ -112,7 +105,8 @@ mod tests {
         }
         let waits: Vec<u64> = transfers.windows(2).map(|pair| pair[1] - pair[0]).collect();
         assert_eq!(waits, [10, 20, 40, 80, 160, 320, 360, 360]);
-        schedule.record_transfer(at(1400) + FORGET);
-        assert_eq!(schedule.transferred.map(|(_, wait)| wait), Some(FIRST_BACKOFF));
+        let next_day = 1400 + 24 * 60;
+        schedule.record_transfer(at(next_day));
+        assert_eq!([9, 10].map(|wait| schedule.transfers.allows(at(next_day + wait).into())), [false, true]);
     }
 }

@@ -14,6 +14,7 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use ballast_api::PoolId;
+use ballast_api::pacing::BytePacer;
 
 use crate::device::labels::lock;
 use crate::device::probe::check_new_leg;
@@ -118,7 +119,7 @@ struct Meter {
 /// The resilver thread, which only pools with mirrors have.
 pub(crate) fn thread(engine: &Engine) {
     let mut meter = Meter { since: Instant::now(), bytes: 0 };
-    let mut next = Instant::now();
+    let mut pacer = BytePacer::default();
     loop {
         let copied = match step(engine) {
             Ok(copied) => copied,
@@ -130,7 +131,7 @@ pub(crate) fn thread(engine: &Engine) {
         }
         let Some(bytes) = copied else {
             drop(engine.wait(&engine.signals.resilver, state));
-            (meter, next) = (Meter { since: Instant::now(), bytes: 0 }, Instant::now());
+            meter = Meter { since: Instant::now(), bytes: 0 };
             continue;
         };
         meter.bytes += bytes;
@@ -142,13 +143,11 @@ pub(crate) fn thread(engine: &Engine) {
             }
             meter = Meter { since: Instant::now(), bytes: 0 };
         }
-        let rate = engine.options.resilver_rate;
-        if rate > 0 {
-            next = next.max(Instant::now()) + Duration::from_secs_f64(bytes as f64 / rate as f64);
-        }
+        pacer.charge(Instant::now(), bytes, engine.options.resilver_rate);
         let mut state = state;
-        while let Some(rest) =
-            next.checked_duration_since(Instant::now()).filter(|rest| !rest.is_zero() && !state.health().is_stopped())
+        while let rest = pacer.delay(Instant::now())
+            && !rest.is_zero()
+            && !state.health().is_stopped()
         {
             state = engine.signals.resilver.wait(state, rest);
         }

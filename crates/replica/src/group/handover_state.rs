@@ -76,11 +76,11 @@ impl HandoverState {
 
     /// Whether the backoff allows another move off a slow pool.
     pub(super) fn allows_move(&self, now: Instant) -> bool {
-        self.history().backoff.allows(now)
+        self.history().backoff.allows(now.into())
     }
 
     pub(super) fn record_move(&self, now: Instant) {
-        self.history().backoff.record(now);
+        self.history().backoff.record(now.into());
     }
 
     /// Records that the target made no progress through `pool`.

@@ -5,6 +5,7 @@
 use std::time::Duration;
 
 use ballast_api::control::Slowness;
+use ballast_api::pacing::Cooldown;
 use ballast_pool::DiskLatency;
 use tokio::time::Instant;
 
@@ -20,8 +21,6 @@ const LINK_FLOOR: Duration = Duration::from_millis(50);
 /// A pool stays slow for this long after its last slow sample, because it has less to do once it
 /// leads nothing, and may then look better than it is.
 const LINGER: Duration = Duration::from_secs(30);
-const FIRST_PAUSE: Duration = Duration::from_secs(10);
-const MAX_PAUSE: Duration = Duration::from_secs(600);
 
 fn exceeds(own: Option<Duration>, other: Option<Duration>, floor: Duration) -> bool {
     own.zip(other).is_some_and(|(own, other)| own >= floor && own >= other * FACTOR)
@@ -89,19 +88,7 @@ impl DiskVerdict {
 
 /// Doubles the pause between moves that may not help: of a leader that slowness follows, or of a link to a
 /// network that keeps failing.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct MoveBackoff(Option<(Instant, Duration)>);
-
-impl MoveBackoff {
-    pub(crate) fn allows(self, now: Instant) -> bool {
-        self.0.is_none_or(|(moved, pause)| now - moved >= pause)
-    }
-
-    pub(crate) fn record(&mut self, now: Instant) {
-        let recent = self.0.filter(|(moved, _)| now - *moved < 2 * MAX_PAUSE);
-        self.0 = Some((now, recent.map_or(FIRST_PAUSE, |(_, pause)| (2 * pause).min(MAX_PAUSE))));
-    }
-}
+pub(crate) type MoveBackoff = Cooldown<10, 600, 1200>;
 
 #[cfg(test)]
 mod tests {
@@ -160,8 +147,8 @@ mod tests {
         let mut moves = Vec::new();
         for second in 0..3600 {
             let now = start + Duration::from_secs(second);
-            if backoff.allows(now) {
-                backoff.record(now);
+            if backoff.allows(now.into()) {
+                backoff.record(now.into());
                 moves.push(second);
             }
         }

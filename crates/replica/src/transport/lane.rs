@@ -85,7 +85,7 @@ impl<C> Lanes<C> {
     /// Each failure of the storage network pauses I/O, so returns to it are spaced out. There is nothing to
     /// lose if the peer `is_silent` on the primary network.
     pub(super) fn is_test_due(&mut self, is_silent: bool, now: Instant) -> bool {
-        self.current().network == Network::Primary && (is_silent || self.backoff.allows(now))
+        self.current().network == Network::Primary && (is_silent || self.backoff.allows(now.into()))
     }
 
     pub(super) fn note_failed_test(&mut self) {
@@ -96,7 +96,7 @@ impl<C> Lanes<C> {
         tracing::info!(from = %self.primary, to = %address, "moving to the storage network");
         self.current.tether.cut();
         self.current = Lane::new(Network::Storage, Endpoint::Tcp(address.to_string()));
-        self.backoff.record(now);
+        self.backoff.record(now.into());
         self.has_fallen_back = false;
     }
 }

@@ -5,6 +5,7 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use ballast_api::ReplicaId;
+use ballast_api::pacing::BytePacer;
 use tokio::time::Instant;
 
 /// A replica that needs another rebuild this soon was outrun by writes during the last one.
@@ -12,7 +13,7 @@ const REPEAT_WITHIN: Duration = Duration::from_secs(60);
 
 /// Paces all rebuilds that one pool sends.
 #[derive(Debug, Default)]
-pub(crate) struct Throttle(Mutex<Option<Instant>>);
+pub(crate) struct Throttle(Mutex<BytePacer>);
 
 impl Throttle {
     /// Waits for the turn to send `bytes` at `rate` bytes per second; 0 is no limit.
@@ -20,11 +21,11 @@ impl Throttle {
         if rate == 0 {
             return;
         }
-        let (now, cost) = (Instant::now(), Duration::from_secs_f64(bytes as f64 / rate as f64));
+        let now = Instant::now();
         let turn = {
-            let mut free = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-            let turn = free.map_or(now, |free| free.max(now));
-            *free = Some(turn + cost);
+            let mut pacer = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+            let turn = now + pacer.delay(now.into());
+            pacer.charge(now.into(), bytes as u64, rate);
             turn
         };
         if turn > now {

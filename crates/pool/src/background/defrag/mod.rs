@@ -9,6 +9,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
+use ballast_api::pacing::BytePacer;
+
 use crate::alloc::{Fit, PREALLOCATION_BLOCKS};
 use crate::engine::scans::{self, SEGMENT_BLOCKS, Segment};
 use crate::engine::{Engine, checkpoint};
@@ -100,6 +102,7 @@ impl Defragmenter {
     /// The thread.
     pub(super) fn run(&self, engine: &Engine) {
         let (mut forgotten, mut batches) = (Instant::now(), 0);
+        let mut pacer = BytePacer::default();
         loop {
             if forgotten.elapsed() > READ_LIFETIME {
                 engine.scans.forget_reads();
@@ -110,8 +113,8 @@ impl Defragmenter {
                 Ok(Step::Worked(blocks)) => {
                     let (took, written) = (began.elapsed(), engine.state().journal().written().0);
                     let is_busy = engine.scans.take_activity() | (std::mem::replace(&mut batches, written) != written);
-                    let bytes = blocks.max(MIN_STEP_BLOCKS) * BLOCK;
-                    let limit = Duration::from_secs_f64(bytes as f64 / rate as f64).saturating_sub(took);
+                    pacer.charge(began, blocks.max(MIN_STEP_BLOCKS) * BLOCK, rate);
+                    let limit = pacer.delay(began + took);
                     if is_busy { limit.max((took * BUSY_PAUSE).min(MAX_BUSY_PAUSE)) } else { limit }
                 }
                 Ok(Step::Idle) => IDLE_POLL,

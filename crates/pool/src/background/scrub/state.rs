@@ -3,6 +3,7 @@
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
+use ballast_api::pacing::BytePacer;
 use ballast_api::{Lba, PoolId, VolumeId};
 use tokio::sync::mpsc;
 
@@ -69,8 +70,7 @@ pub(super) struct State {
     /// Bytes per second; 0 is no limit.
     pub(super) limit: u64,
     pub(super) every: Duration,
-    /// The earliest time of the next read.
-    pub(super) next_read: Instant,
+    pacer: BytePacer,
     /// Until this time the scrub reads even if the device is busy.
     pub(super) share: Instant,
     /// When the scrub started or resumed, and how many blocks it had verified by then.
@@ -114,9 +114,8 @@ impl State {
 
     /// Begins to measure the rate.
     pub(super) fn measure(&mut self) {
-        let now = Instant::now();
-        self.measured = (now, self.record.round.map_or(0, |round| round.checked));
-        self.next_read = now;
+        self.measured = (Instant::now(), self.record.round.map_or(0, |round| round.checked));
+        self.pacer = BytePacer::default();
     }
 
     pub(super) fn begin(&mut self, end: u32) {
@@ -152,7 +151,7 @@ impl Scrub {
             run: 0,
             limit: options.scrub_rate,
             every: options.scrub_every,
-            next_read: moment,
+            pacer: BytePacer::default(),
             share: moment,
             measured: (moment, 0),
             unrepaired: Vec::new(),
@@ -254,8 +253,9 @@ impl Scrub {
                 return false;
             }
             let now = Instant::now();
-            let wait = if now < state.next_read {
-                state.next_read - now
+            let delay = state.pacer.delay(now);
+            let wait = if !delay.is_zero() {
+                delay
             } else if now >= state.share && turns < TURNS && busy() {
                 turns += 1;
                 TURN
@@ -263,9 +263,8 @@ impl Scrub {
                 if turns == TURNS {
                     state.share = now + SHARE;
                 }
-                if state.limit > 0 {
-                    state.next_read = now + Duration::from_secs_f64(bytes as f64 / state.limit as f64);
-                }
+                let limit = state.limit;
+                state.pacer.charge(now, bytes, limit);
                 return true;
             };
             state = self.wake.wait_timeout(state, wait).unwrap_or_else(PoisonError::into_inner).0;
