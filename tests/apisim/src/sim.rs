@@ -224,8 +224,13 @@ impl ApiSim {
     }
 
     /// The number of times that fault rules have triggered.
-    pub fn faults_struck(&self) -> u64 {
+    pub fn faults_injected(&self) -> u64 {
         self.shared.lock().plan.trigger_count()
+    }
+
+    /// An alias of [`Self::faults_injected`].
+    pub fn faults_struck(&self) -> u64 {
+        self.faults_injected()
     }
 
     /// Closes all open watches. Clients can resume from their last resource version.

@@ -153,7 +153,7 @@ async fn faults_affect_only_the_selected_requests() {
     assert_eq!(code(maps.get("a").await), 0);
     assert_eq!(code(maps.get("b").await), 1);
     assert_eq!(code(maps.get("b").await), 0);
-    assert_eq!(sim.faults_struck(), 3);
+    assert_eq!(sim.faults_injected(), 3);
     let log = sim.log();
     let outcomes: Vec<_> = log.iter().map(|entry| (entry.code, entry.applied)).collect();
     let expected = [
@@ -276,7 +276,7 @@ async fn controller_converges_despite_random_faults() {
         sim.fault(Fault::random(20).disconnect().applied());
         let task = copier(&sim.connect("copier"));
         assert!(sim.until(10 * MINUTE, copied).await, "seed {seed}");
-        injected += sim.faults_struck();
+        injected += sim.faults_injected();
         task.abort();
     }
     assert!(injected > 40, "{injected}");

@@ -99,7 +99,7 @@ async fn a_volume_is_provisioned_and_deleted_despite_any_one_failed_request() {
             assert!(cluster.until_bound("a").await, "request {step}");
             sim.delete::<PersistentVolumeClaim>("app", "a");
             assert!(cluster.until_empty().await, "request {step}");
-            if sim.faults_struck() == 0 {
+            if sim.faults_injected() == 0 {
                 assert!(step > 20);
                 break;
             }

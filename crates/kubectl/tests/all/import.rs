@@ -407,5 +407,5 @@ async fn an_import_finishes_without_the_right_to_patch_claims() {
     let shop = Shop::new();
     shop.sim.fault(Fault::every(1).on(Verb::Patch).kind("persistentvolumeclaims").status(403));
     shop.run(IMPORT).await.unwrap();
-    assert_eq!((shop.summary().as_str(), shop.sim.faults_struck()), (AFTER, 1));
+    assert_eq!((shop.summary().as_str(), shop.sim.faults_injected()), (AFTER, 1));
 }

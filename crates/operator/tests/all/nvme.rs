@@ -119,7 +119,7 @@ async fn an_attach_that_overtakes_the_operators_write_keeps_its_protocol() {
     sleep(SETTLE).await;
     cluster.sim.fault(Fault::first(1).on(Verb::Patch).kind("cstorvolumes").delay(Duration::from_secs(5)));
     request(&cluster, "nvme");
-    cluster.until("the write is in flight", |c| c.sim.faults_struck() == 1).await;
+    cluster.until("the write is in flight", |c| c.sim.faults_injected() == 1).await;
     publish(&cluster, Some("node1"));
     sleep(SETTLE).await;
     assert_eq!(protocol(&cluster), Frontend::Iscsi);

@@ -373,7 +373,7 @@ async fn the_operator_may_be_killed_after_any_write() {
         }
         everything_is_deleted(&cluster).await;
         operator.kill().await;
-        if cluster.sim.faults_struck() == 0 {
+        if cluster.sim.faults_injected() == 0 {
             assert!(step > 30, "only {step} writes");
             break;
         }

@@ -38,11 +38,11 @@ async fn backups_come_from_one_attempt_despite_a_failure_and_a_kill_at_every_wri
         world.sim.fault(if point % 2 == 0 { kill } else { kill.applied() });
         world.until("both complete", || world.completed().len() >= 2).await;
         assert!(world.is_one_group(&world.completed()), "kill point {point}");
-        let struck = world.sim.faults_struck();
+        let injected = world.sim.faults_injected();
         world.sim.clear_faults();
         world.sim.delete::<VolumeSchedule>(SHOP, "often");
         world.until("the failed attempt's snapshot is gone", || world.snapshot_count() == 2).await;
-        if struck == 0 {
+        if injected == 0 {
             assert!(point > 16, "only {point} kill points");
             break;
         }

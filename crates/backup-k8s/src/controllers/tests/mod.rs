@@ -79,7 +79,7 @@ async fn a_lifecycle_survives_a_kill_before_and_after_every_write() {
         assert_eq!(json!(copy.annotations()), json!({"openebs.io/content": "used"}));
         assert!(world.sim.get::<PersistentVolumeClaim>(SHOP, "copy").unwrap().annotations().is_empty());
         assert_eq!(world.stored(), [second]);
-        if world.sim.faults_struck() == 0 {
+        if world.sim.faults_injected() == 0 {
             assert!(point > 40, "only {point} kill points");
             break;
         }

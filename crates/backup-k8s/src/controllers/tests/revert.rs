@@ -111,7 +111,7 @@ async fn a_rewind_survives_a_kill_before_and_after_every_write() {
             Vec::from_iter(volume.annotations().keys()),
             ["openebs.io/content", "openebs.io/revert-periods", SNAPSHOTS]
         );
-        if world.sim.faults_struck() == 0 {
+        if world.sim.faults_injected() == 0 {
             assert!(point > 25, "only {point} kill points");
             break;
         }
@@ -167,7 +167,7 @@ async fn a_failed_or_deleted_revert_is_undone_despite_a_kill_at_every_write() {
             world
                 .until("only a failed Job is left", || world.sim.list::<Job>().len() == usize::from(!is_deleted))
                 .await;
-            if world.sim.faults_struck() == 0 {
+            if world.sim.faults_injected() == 0 {
                 assert!(point > 20, "only {point} kill points");
                 break;
             }

@@ -95,7 +95,7 @@ async fn populating_survives_a_kill_after_every_write() {
         add_source(&world, SHOP, "latest", json!({})).await;
         let volume = populated(&world, &claim).await;
         assert_eq!(world.data().restored[&volume_id(&volume).unwrap()], stored);
-        if world.sim.faults_struck() == 0 {
+        if world.sim.faults_injected() == 0 {
             assert!(point > 10, "only {point} kill points");
             break;
         }

@@ -133,7 +133,7 @@ async fn a_promotion_without_the_location_survives_a_kill_before_and_after_every
             assert_eq!(json!(world.volume_of(name).annotations()), json!({"openebs.io/content": "used"}));
             assert!(!pvc(&world, name).unwrap().annotations().contains_key(RESTORING));
         }
-        if world.sim.faults_struck() == 0 {
+        if world.sim.faults_injected() == 0 {
             assert!(point > 30, "only {point} kill points");
             break;
         }

@@ -52,7 +52,7 @@ async fn members_come_from_one_attempt_despite_a_failure_and_a_crash_at_every_wr
         repeat(async || delete::volume(&world.controller(), "w").await).await;
         repeat(async || groups::delete(&world.controller(), "g", &handles()).await).await;
         assert!(world.has_no_snapshot() && world.sim.list::<CStorVolume>().len() == 1, "crash point {point}");
-        if world.sim.faults_struck() == 0 {
+        if world.sim.faults_injected() == 0 {
             assert!(point > 30, "only {point} crash points");
             break;
         }

@@ -307,7 +307,7 @@ async fn a_lifecycle_survives_a_crash_before_and_after_every_write() {
         }
         assert!(world.sim.list::<CStorVolume>().is_empty(), "crash point {point}");
         assert!(world.storage.lock().unwrap().snapshots.is_empty());
-        if world.sim.faults_struck() == 0 {
+        if world.sim.faults_injected() == 0 {
             assert!(point > 30);
             break;
         }

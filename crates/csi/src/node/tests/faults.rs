@@ -1,4 +1,5 @@
-//! The rules in docs/operate/csi-node.md, by number. Rule 10 is tested with the real mkfs in `linux::file_system`.
+//! The rules in docs/internals/kubernetes.md, by number. Rule 10 is tested with the real mkfs in
+//! `linux::file_system`.
 
 use super::fake::World;
 use super::*;
