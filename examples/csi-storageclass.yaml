@@ -10,3 +10,4 @@ parameters:
   # For the pools of a CStorPoolCluster, write `cstorPoolCluster: NAME` instead.
   storagePoolClaim: cstor-pool
   replicaCount: "3"
+  # rewindWindow: 15m   # see docs/operate/rewind.md
