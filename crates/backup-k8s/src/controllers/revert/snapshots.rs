@@ -48,7 +48,13 @@ fn api(context: &Context, revert: &VolumeRevert) -> Api<DynamicObject> {
 
 /// A VolumeSnapshot in the revert's namespace.
 pub(super) async fn get(context: &Context, revert: &VolumeRevert, name: &str) -> Result<Option<DynamicObject>, Error> {
-    Ok(api(context, revert).get_opt(name).await?)
+    read(api(context, revert), name).await
+}
+
+/// Unlike `get_opt`, this also accepts the plain-text 404 of a cluster without the snapshot CRDs.
+async fn read(api: Api<DynamicObject>, name: &str) -> Result<Option<DynamicObject>, Error> {
+    let result = api.get(name).await;
+    if is_status(&result, 404) { Ok(None) } else { Ok(Some(result?)) }
 }
 
 /// The VolumeSnapshotClass for new snapshots.
@@ -83,8 +89,7 @@ pub(super) async fn resolve(context: &Context, snapshot: &DynamicObject, volume:
     };
     let content = status["boundVolumeSnapshotContentName"].as_str().filter(|_| status["readyToUse"] == true);
     let kind = kind("VolumeSnapshotContent", "volumesnapshotcontents");
-    let content =
-        Api::<DynamicObject>::all_with(context.client.clone(), &kind).get_opt(content.ok_or_else(unready)?).await?;
+    let content = read(Api::all_with(context.client.clone(), &kind), content.ok_or_else(unready)?).await?;
     // Anyone can name a content in a VolumeSnapshot; only the reference back proves ownership.
     let content = content.filter(|content| content.data["spec"]["volumeSnapshotRef"]["uid"] == json!(snapshot.uid()));
     let content = content.ok_or_else(|| Error::Failed(format!("VolumeSnapshot {name} is not bound to its content")))?;

@@ -388,3 +388,16 @@ async fn requests_that_velero_has_restored_are_not_run_again() {
     assert!(world.sim.get::<PersistentVolumeClaim>(SHOP, "copy").is_none());
     assert_eq!(world.stored(), [stored]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_revert_fails_with_the_reason_if_the_snapshot_crds_are_missing() {
+    let (world, _tasks) = World::start_with_csi();
+    world.open_window();
+    for kind in ["volumesnapshots", "volumesnapshotclasses"] {
+        world.sim.fault(Fault::every(1).kind(kind).status(404));
+    }
+    let status = world.revert("time", json!({"time": world.ago(60)}), "Failed").await;
+    assert!(says(&status, "no such CRD") && !world.is_held(), "{status}");
+    let status = world.revert("snapshot", json!({"snapshotName": "good"}), "Failed").await;
+    assert!(says(&status, "does not exist") && !world.is_held(), "{status}");
+}
