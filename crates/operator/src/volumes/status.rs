@@ -9,6 +9,7 @@ use std::time::Duration;
 use ballast_api::findings::{self, Finding};
 use ballast_api::health::{Progress, Redundancy, ReplicaHealth};
 use ballast_api::k8s::conditions::{DAMAGED, IMPAIRED, MISPLACED, READ_ONLY, SLOW, UNAVAILABLE, problem};
+use ballast_api::k8s::records::ADOPT;
 use ballast_api::k8s::replica::{CStorVolumeReplicaStatus, RebuildProgress, ReplicaCapacity};
 use ballast_api::k8s::volume::{CStorVolumeStatus, ReplicaStatus};
 use ballast_api::k8s::{CStorVolume, Condition, labels};
@@ -57,6 +58,8 @@ pub fn volume_status(
                 let repair = plan.waiting.clone().unwrap_or_else(|| String::from("automatic repair is in progress"));
                 ("Degraded", None, format!("{healthy} of {wanted} replicas are healthy: {repair}"))
             }
+            // A new group elects its first leader after `formed` is recorded.
+            (None, _) if is_new(volume, old) => ("Init", None, plan.waiting.clone().unwrap_or_default()),
             (None, _) if unknown > 0 => ("Unknown", None, String::from("waiting for the pools' status")),
             (None, _) => {
                 let message = plan.waiting.clone().unwrap_or_else(|| String::from("the volume has no leader"));
@@ -117,6 +120,15 @@ pub fn volume_status(
         last_update_time: if group.is_some() { Some(minute()) } else { old.last_update_time.clone() },
         ..old.clone()
     }
+}
+
+/// Whether no target has opened the volume yet. An adopted volume has data from before its object.
+fn is_new(volume: &CStorVolume, old: &CStorVolumeStatus) -> bool {
+    is_starting(old) && old.epoch == 0 && !volume.annotations().contains_key(ADOPT)
+}
+
+fn is_starting(old: &CStorVolumeStatus) -> bool {
+    ["", "Init"].contains(&old.phase.as_str())
 }
 
 /// Whether every member of the volume is healthy, whatever its target does.
@@ -192,11 +204,10 @@ pub(crate) fn add_findings(
 /// The phase and message of a formed volume whose target is not serving; `None` if there is no
 /// outage to report.
 fn target_outage(volume: &CStorVolume, old: &CStorVolumeStatus, target: &Target) -> Option<(&'static str, String)> {
-    let is_starting = ["", "Init"].contains(&old.phase.as_str());
     let (phase, reason) = match target {
         Target::Serves => return None,
         // The target has never served, so it is still starting.
-        Target::Late(reason) | Target::Away(reason) if is_starting => ("Init", reason),
+        Target::Late(reason) | Target::Away(reason) if is_starting(old) => ("Init", reason),
         Target::Late(_) => return None,
         Target::Away(reason) => ("Offline", reason),
     };
@@ -382,6 +393,20 @@ mod tests {
         let old = CStorVolumeStatus { formed, phase: String::from("Healthy"), ..CStorVolumeStatus::default() };
         let time = || String::from("T");
         volume_status(&CStorVolume::new("v", spec), &old, view, &Plan::default(), &time, &time)
+    }
+
+    #[test]
+    fn a_volume_without_a_leader_is_offline_unless_it_has_never_been_served() {
+        let view = View { group: None, ..view() };
+        let mut volume = CStorVolume::new("v", Default::default());
+        let phase = |volume: &CStorVolume, phase: &str, epoch| {
+            let old = CStorVolumeStatus { formed: true, phase: phase.into(), epoch, ..CStorVolumeStatus::default() };
+            volume_status(volume, &old, &view, &Plan::default(), &String::new, &String::new).phase
+        };
+        assert_eq!([phase(&volume, "", 0), phase(&volume, "Init", 0)], ["Init", "Init"]);
+        assert_eq!([phase(&volume, "Init", 1), phase(&volume, "Healthy", 0)], ["Offline", "Offline"]);
+        volume.annotations_mut().insert(ADOPT.into(), "id".into());
+        assert_eq!(phase(&volume, "Init", 0), "Offline");
     }
 
     #[test]
