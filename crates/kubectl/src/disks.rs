@@ -100,9 +100,14 @@ fn opens(pool: &CStorPool, device: &BlockDevice) -> bool {
 
 /// A pool's phase outlasts its node by some seconds, or for as long as no operator runs.
 fn serves(pool: &CStorPool, nodes: Option<&[Node]>) -> bool {
-    let is_host = |node: &Node| *node.labels().get(labels::HOSTNAME).unwrap_or(&node.name_any()) == pool.spec.host_name;
     pool.status.as_ref().is_some_and(|status| ["Healthy", "Degraded"].contains(&status.phase.as_str()))
-        && nodes.is_none_or(|nodes| nodes.iter().any(is_host))
+        && !is_deleted(&pool.spec.host_name, nodes)
+}
+
+/// Whether no Node has this hostname.
+fn is_deleted(host: &str, nodes: Option<&[Node]>) -> bool {
+    let is_host = |node: &Node| node.labels().get(labels::HOSTNAME).unwrap_or(&node.name_any()) == host;
+    nodes.is_some_and(|nodes| !nodes.iter().any(is_host))
 }
 
 /// How to run a pool on the node that has its device. `None` if it is assigned to that node, or serves elsewhere.
@@ -140,6 +145,8 @@ fn obstacle(device: &BlockDevice, labelled: Option<&CStorPool>, nodes: Option<&[
     let foreign = status.pool_id.filter(|id| !id.is_empty());
     if device.metadata.deletion_timestamp.is_some() {
         Some(String::from("its BlockDevice is being deleted"))
+    } else if status.claim_state == "Released" && is_deleted(host(device), nodes) {
+        Some(String::from("its pool and its Node were deleted; it is wiped if that node returns"))
     } else if status.claim_state == "Released" {
         Some(String::from("it is being wiped after its pool was deleted"))
     } else if spec.claim_ref.is_some() || !["", "Unclaimed"].contains(&status.claim_state.as_str()) {
