@@ -1,5 +1,7 @@
 //! Whether a node is being drained, and whether it will return with its disks. No I/O.
 
+use std::collections::BTreeSet;
+
 use ballast_api::k8s::{CStorPool, labels};
 use k8s_openapi::api::core::v1::{Node, PodSpec, Taint, Toleration};
 use kube::ResourceExt as _;
@@ -20,9 +22,13 @@ const MANAGED_LABELS: [&str; 7] = [
 ];
 /// Cluster API marks its nodes with an annotation instead.
 const MACHINE_ANNOTATION: &str = "cluster.x-k8s.io/machine";
-/// Autoscalers set these instead of a cordon. Karpenter renamed its taint in version 1.0.
-const DELETION_TAINTS: [&str; 3] =
-    ["ToBeDeletedByClusterAutoscaler", "karpenter.sh/disrupted", "karpenter.sh/disruption"];
+/// Karpenter renamed its taint in version 1.0. It deletes a node without evicting the pods that tolerate this.
+const KARPENTER_TAINTS: [&str; 2] = ["karpenter.sh/disrupted", "karpenter.sh/disruption"];
+/// Autoscalers set these instead of a cordon.
+const DELETION_TAINTS: [&str; 3] = ["ToBeDeletedByClusterAutoscaler", KARPENTER_TAINTS[0], KARPENTER_TAINTS[1]];
+const CORDON_TAINT: &str = "node.kubernetes.io/unschedulable";
+/// The prefix of the taints that follow a node's conditions.
+const CONDITION_TAINTS: &str = "node.kubernetes.io/";
 /// The key and value of the taint that EKS puts on the old nodes of an update.
 const EKS_TAINT: (&str, Option<&str>) = ("eks.amazonaws.com/nodegroup", Some("unschedulable"));
 
@@ -48,6 +54,32 @@ fn tolerates(toleration: &Toleration, taint: &Taint) -> bool {
 /// Whether the node's taints admit a pod with these tolerations.
 pub(crate) fn admits(node: &Node, tolerations: &[Toleration]) -> bool {
     taints(node).all(|taint| taint.effect == "PreferNoSchedule" || tolerations.iter().any(|one| tolerates(one, taint)))
+}
+
+fn toleration(key: Option<&str>, effect: &str) -> Toleration {
+    let [key, operator, effect] = [key, Some("Exists"), Some(effect)].map(|field| field.map(str::to_owned));
+    Toleration { key, operator, effect, ..Toleration::default() }
+}
+
+fn drain_taints() -> impl Iterator<Item = &'static str> {
+    [CORDON_TAINT, EKS_TAINT.0].into_iter().chain(DELETION_TAINTS)
+}
+
+/// Admits a pod to a node that is being drained.
+pub(crate) fn drain_tolerations() -> impl Iterator<Item = Toleration> {
+    drain_taints().map(|key| toleration(Some(key), "NoSchedule"))
+}
+
+/// Admits a drain guard to this node, and lets nothing but a refusable eviction remove it. The result does not
+/// change when the node is drained or fails, so neither replaces the guard.
+pub(crate) fn guard_tolerations(node: &Node) -> Vec<Toleration> {
+    let lasting = taints(node).filter(|taint| taint.effect == "NoSchedule" && !taint.key.starts_with(CONDITION_TAINTS));
+    let mut keys: BTreeSet<&str> = lasting.map(|taint| taint.key.as_str()).collect();
+    for key in drain_taints() {
+        keys.insert(key);
+    }
+    let keys = keys.into_iter().filter(|key| !KARPENTER_TAINTS.contains(key));
+    keys.map(|key| toleration(Some(key), "NoSchedule")).chain([toleration(None, "NoExecute")]).collect()
 }
 
 /// Whether a preferred node affinity can bring the pod to this node. With the scheduler's default weights, even a
@@ -131,6 +163,27 @@ mod tests {
             (json!({ "operator": "Exists", "effect": "NoExecute" }), false),
         ] {
             assert_eq!(admits(&node("storage"), &[serde_json::from_value(toleration).unwrap()]), expected);
+        }
+    }
+
+    #[test]
+    fn a_guard_tolerates_its_node_but_never_karpenters_taint() {
+        let node = |taints: &[(&str, &str)]| -> Node {
+            let taints: Vec<_> = taints.iter().map(|(key, effect)| json!({ "key": key, "effect": effect })).collect();
+            serde_json::from_value(json!({ "spec": { "taints": taints } })).unwrap()
+        };
+        let dedicated = ("storage", "NoSchedule");
+        let tolerations = guard_tolerations(&node(&[dedicated]));
+        for (taint, is_admitted) in [
+            ((CORDON_TAINT, "NoSchedule"), true),
+            (("ToBeDeletedByClusterAutoscaler", "NoSchedule"), true),
+            (("node.kubernetes.io/unreachable", "NoExecute"), true),
+            (("node.kubernetes.io/unreachable", "NoSchedule"), false),
+            (("karpenter.sh/disrupted", "NoSchedule"), false),
+        ] {
+            let node = node(&[dedicated, taint]);
+            assert_eq!(admits(&node, &tolerations), is_admitted, "{taint:?}");
+            assert_eq!(guard_tolerations(&node), tolerations, "{taint:?} would replace the guard");
         }
     }
 

@@ -21,6 +21,8 @@ const MANAGED_BY: (&str, &str) = ("app.kubernetes.io/managed-by", "ballast-opera
 pub(crate) const MANAGED: &str = "app.kubernetes.io/managed-by=ballast-operator";
 /// The label `app` of an NFS server and its objects.
 pub(crate) const NFS_APP: &str = "ballast-nfs";
+/// The label `app` of a pool's drain guard.
+pub(crate) const GUARD_APP: &str = "ballast-drain-guard";
 /// The label of the target pods whose NVMe port the operator routes.
 pub(crate) const ROUTED: &str = "openebs.io/nvme-routed";
 /// The label that names an EndpointSlice's controller. Kubernetes copies [`MANAGED_BY`] from a Service to its own slices.

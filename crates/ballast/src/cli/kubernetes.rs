@@ -31,6 +31,9 @@ pub(crate) enum KubernetesCommand {
     /// Export one shared volume over NFS (started by the operator)
     #[command(hide = true)]
     NfsServer(NfsServerArgs),
+    /// Wait for a signal, in a pod that holds back a drain (started by the operator)
+    #[command(hide = true)]
+    DrainGuard,
     /// Print or install the CustomResourceDefinitions (CRDs)
     Crds(CrdsArgs),
     /// Check each component of a Kubernetes installation (used by `helm test`)

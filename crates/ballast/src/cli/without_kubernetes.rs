@@ -11,7 +11,7 @@ pub(crate) enum KubernetesCommand {
         disable_help_flag = true,
         aliases = [
             "operator", "provisioner", "csi", "ndm", "backup-job", "mover", "nfs-server", "crds", "check",
-            "uninstall-check", "uninstall-clean",
+            "drain-guard", "uninstall-check", "uninstall-clean",
         ],
     )]
     Kubectl(AnyArguments),

@@ -82,7 +82,7 @@ async fn a_departing_pool_is_a_problem_until_it_is_empty() {
         cluster.words("status").await
     };
     assert_has(&status("emptying", "Healthy").await, &["Health: Degraded", "node node3 is being replaced"]);
-    assert_has(&status("emptying", "Offline").await, &["Health: Degraded", "Stop the node's replacement"]);
+    assert_has(&status("emptying", "Offline").await, &["Health: Degraded", "must run to be emptied"]);
     assert_has(&status("emptied", "Offline").await, &["Health: Healthy"]);
 }
 

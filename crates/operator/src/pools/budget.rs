@@ -10,7 +10,8 @@
 //!
 //! A drain evicts right after it has cordoned the node, so the label must be in place beforehand.
 //! One write moves a pod between the budgets; the API server fails the eviction of a pod in two.
-//! A budget for a label exists only while a pod has that label, because AKS refuses to upgrade beside it.
+//! A budget for a label exists only while a pool needs it, because AKS refuses to upgrade beside it.
+//! The budget of `when-empty` also covers the pools' [drain guards](guard).
 //!
 //! Pod readiness is not enough for the first budget: a restarted pool is ready at once, and its
 //! replicas catch up afterwards. The operator therefore sets `maxUnavailable` to 0 as soon as a pool goes
@@ -25,7 +26,8 @@ use kube::api::ListParams;
 use kube::{Api, ResourceExt as _};
 use serde_json::json;
 
-use super::eviction::{Rule, Rules};
+use super::eviction::{Rule, Rules, WHEN_EMPTY};
+use super::guard;
 use crate::api;
 use crate::context::{Context, allow_eviction_command};
 use crate::nodes::is_cordoned;
@@ -33,7 +35,6 @@ use crate::objects::{metadata, owned_by, text_map};
 use crate::options::Options;
 
 const REFUSED: &str = "refused";
-const WHEN_EMPTY: &str = "when-empty";
 const ALLOWED: &str = "allowed";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -84,6 +85,10 @@ pub(crate) async fn ensure(claim: &StoragePoolClaim, pools: &[CStorPool], contex
         context.publish_event(claim, true, "NoDisruptionBudget", &note).await;
     }
     for pool in pools {
+        let needs_guard = matches!(rules.pools.get(&pool.name_any()), Some(Rule::WhenEmpty));
+        if let Err(error) = guard::ensure(pool, needs_guard, context).await {
+            context.publish_event(pool, true, "NoDrainGuard", &format!("cannot update its drain guard: {error}")).await;
+        }
         explain(pool, &rules, context).await;
     }
 }
@@ -94,9 +99,14 @@ async fn explain(pool: &CStorPool, rules: &Rules, context: &Context) {
     let Some(node) = context.node(&pool.spec.host_name).filter(|node| is_cordoned(node)) else { return };
     let responds = context.observations.fresh(&name).is_some();
     let reason = match (rules.pools.get(&name), &rules.blocker) {
+        (Some(Rule::WhenEmpty), _) if !responds && guard::is_running(pool, context) => format!(
+            "it does not respond, and may hold data. Start it, so that it can be emptied. To give that data up \
+             instead, run `kubectl annotate csp {name} {}=true --overwrite` and `kubectl delete csp {name}`",
+            labels::FORCE_DELETE
+        ),
         (Some(Rule::WhenEmpty), _) if !responds => String::from(
-            "it does not respond, and may hold data. Unless its pod runs, nothing holds back the drain. Stop the \
-             drain, uncordon the node and start the pool. Deleting its pod instead gives that data up",
+            "it does not respond, and may hold data. Its drain guard is not ready either, so the drain may not be \
+             held back. Stop the drain, uncordon the node and start the pool",
         ),
         (Some(Rule::WhenEmpty), _) => String::from(
             "this node will not return, so its replicas must first move to other pools. If they stay, \
@@ -139,7 +149,9 @@ async fn label_pods(claim: &StoragePoolClaim, rules: &Rules, may_release: bool, 
     let mut unused = Vec::new();
     for kind in [Budget::InUse, Budget::Ephemeral] {
         let object = budget(&context.options, claim, kind);
-        if wanted.iter().any(|(_, label)| *label == kind.label()) {
+        // A stopped pool has no pod, but it has a guard.
+        let has_guards = kind == Budget::Ephemeral && rules.pools.values().any(|rule| matches!(rule, Rule::WhenEmpty));
+        if has_guards || wanted.iter().any(|(_, label)| *label == kind.label()) {
             // While no pod has the label, the cache may show a budget that was just deleted.
             let trusts_cache = pods.iter().any(|pod| label_of(pod) == kind.label());
             apply(object, trusts_cache, context).await?;
@@ -182,7 +194,10 @@ async fn apply(wanted: PodDisruptionBudget, trusts_cache: bool, context: &Contex
 
 fn budget(options: &Options, claim: &StoragePoolClaim, kind: Budget) -> PodDisruptionBudget {
     let name = claim.name_any();
-    let pods = text_map([(labels::APP, "cstor-pool"), (labels::STORAGE_POOL_CLAIM, &name)]);
+    let mut pods = text_map([(labels::STORAGE_POOL_CLAIM, &name)]);
+    if kind != Budget::Ephemeral {
+        pods.extend(text_map([(labels::APP, "cstor-pool")]));
+    }
     let values = kind.label().map(|label| vec![label.to_owned()]);
     let (suffix, operator) = (kind.suffix(), if values.is_some() { "In" } else { "DoesNotExist" });
     let label = LabelSelectorRequirement { key: labels::EVICTION.to_owned(), operator: operator.to_owned(), values };

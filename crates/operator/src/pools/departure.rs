@@ -3,8 +3,11 @@
 
 use std::cmp::Reverse;
 
+use ballast_api::Cause;
+use ballast_api::k8s::conditions::has_cause;
 use ballast_api::k8s::config::{PoolSettings, typed};
 use ballast_api::k8s::{CStorPool, StoragePoolClaim, labels};
+use k8s_openapi::api::apps::v1::Deployment;
 use k8s_openapi::api::core::v1::Node;
 use kube::api::{DeleteParams, Preconditions};
 use kube::{Api, ResourceExt as _};
@@ -15,9 +18,11 @@ use super::deletions;
 use super::device::is_inactive;
 use crate::api;
 use crate::context::Context;
-use crate::nodes::{Departure, admits, is_cordoned};
+use crate::nodes::{Departure, admits, drain_tolerations, is_cordoned};
 
 const ZONE: &str = "topology.kubernetes.io/zone";
+/// Marks a pool's Deployment while it has the tolerations of [`readmit`].
+const READMITTED: &str = "openebs.io/tolerates-drain";
 
 /// Whether the loss of the pool's disks may lose a replica, a kept or orphaned one included.
 pub(super) fn may_hold_data(pool: &CStorPool, context: &Context) -> bool {
@@ -34,6 +39,30 @@ pub(super) fn may_hold_data(pool: &CStorPool, context: &Context) -> bool {
 pub(super) fn is_unaccounted_for(pool: &CStorPool) -> bool {
     let was_initialized = pool.status.as_ref().is_some_and(|status| status.pool_id.is_some());
     was_initialized && Departure::of(pool) != Some(Departure::Emptied)
+}
+
+/// Whether the pool must be emptied, but its new pod cannot be scheduled. A pool that the user has stopped stays so.
+pub(super) fn is_locked_out(pool: &CStorPool, deployment: &Deployment) -> bool {
+    Departure::of(pool) == Some(Departure::Emptying)
+        && deployment.spec.replicas != Some(0)
+        && pool.status.as_ref().is_some_and(|status| has_cause(&status.conditions, Cause::PodUnschedulable))
+}
+
+/// Lets the pool's pod start on its node during the drain.
+pub(super) fn readmit(deployment: &mut Deployment) {
+    deployment.annotations_mut().insert(READMITTED.to_owned(), String::from("true"));
+    deployment
+        .spec
+        .template
+        .spec
+        .get_or_insert_default()
+        .tolerations
+        .get_or_insert_default()
+        .extend(drain_tolerations());
+}
+
+pub(super) fn is_readmitted(deployment: &Deployment) -> bool {
+    deployment.annotations().contains_key(READMITTED)
 }
 
 fn next_state(pool: &CStorPool, context: &Context) -> Option<Departure> {

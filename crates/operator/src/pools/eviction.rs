@@ -9,6 +9,9 @@ use super::departure::may_hold_data;
 use crate::context::{Context, allows_eviction};
 use crate::nodes::Departure;
 
+/// The value of the eviction label for [`Rule::WhenEmpty`].
+pub(super) const WHEN_EMPTY: &str = "when-empty";
+
 /// Why a pool must keep running.
 #[derive(Clone, Debug, thiserror::Error)]
 pub(super) enum Blocker {

@@ -9,6 +9,7 @@ pub(crate) mod device;
 pub(crate) mod devices;
 mod eviction;
 mod foreign;
+mod guard;
 pub(crate) mod layout;
 pub mod mirrors;
 mod moved;

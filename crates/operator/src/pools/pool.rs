@@ -321,7 +321,16 @@ async fn ensure_deployment(
     }
     let deployments: Api<Deployment> = api::namespaced(&context.client, &context.options.namespace);
     let current = context.unpacked(&context.deployments, &name);
+    let is_emptying = Departure::of(pool) == Some(Departure::Emptying);
+    let is_locked_out = current.as_deref().is_some_and(|current| departure::is_locked_out(pool, current));
+    let is_readmitted = current.as_deref().is_some_and(departure::is_readmitted);
+    if is_locked_out || (is_emptying && is_readmitted) {
+        departure::readmit(&mut wanted);
+    }
+    // Otherwise its pod would return after each eviction, and the drain would never end.
+    let must_leave = is_readmitted && Departure::of(pool) == Some(Departure::Emptied);
     if let Some(current) = &current
+        && !must_leave
         && api::differs(&wanted, current)
     {
         let responds = context.observations.fresh(&name).is_some();
@@ -330,8 +339,8 @@ async fn ensure_deployment(
         if !down && !responds {
             return Ok(());
         }
-        // The new pod would stay Pending, and no budget holds back the eviction of such a pod.
-        if down && Departure::of(pool) == Some(Departure::Emptying) {
+        // A pod that is starting or failing still holds back the drain.
+        if down && is_emptying && !is_locked_out {
             return Ok(());
         }
         if !down {

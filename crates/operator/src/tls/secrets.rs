@@ -16,7 +16,7 @@ use kube::ResourceExt as _;
 use super::authority::KeyedCertificate;
 use super::plan::{Issued, Policy, Rollout};
 use crate::api::digest;
-use crate::objects::{NFS_APP, env, is_rolled_out, metadata, owner_reference, text_map};
+use crate::objects::{GUARD_APP, NFS_APP, env, is_rolled_out, metadata, owner_reference, text_map};
 use crate::options::Options;
 
 pub(super) const OWN_CA: &str = "ballast-ca";
@@ -171,8 +171,9 @@ pub(super) fn mount(deployment: &mut Deployment, holder: &Holder) {
 
 pub(super) fn rollout(deployments: impl Iterator<Item = impl Deref<Target = Deployment>>) -> Rollout {
     let mut rollout = Rollout::default();
-    // NFS servers call no pool or target, and never get credentials.
-    for deployment in deployments.filter(|found| found.labels().get(labels::APP).is_none_or(|app| app != NFS_APP)) {
+    // These call no pool or target, and never get credentials.
+    let needs_none = |app: &String| [NFS_APP, GUARD_APP].contains(&app.as_str());
+    for deployment in deployments.filter(|found| !found.labels().get(labels::APP).is_some_and(needs_none)) {
         // A worker follows the mode by itself, and one that cannot start must not keep TLS permissive.
         if deployment.annotations().contains_key(WORKER_VOLUMES) {
             continue;
@@ -193,12 +194,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_nfs_server_does_not_keep_tls_permissive() {
+    fn nfs_servers_and_drain_guards_do_not_keep_tls_permissive() {
         let without_credentials = |app| {
             let mut deployment = Deployment::default();
             deployment.metadata.labels = Some(text_map([(labels::APP, app)]));
             rollout([&deployment].into_iter()).without
         };
-        assert_eq!([NFS_APP, "cstor-pool"].map(without_credentials), [0, 1]);
+        assert_eq!([NFS_APP, GUARD_APP, "cstor-pool"].map(without_credentials), [0, 0, 1]);
     }
 }

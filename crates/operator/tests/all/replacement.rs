@@ -4,9 +4,12 @@ use std::time::Duration;
 
 use ballast_api::k8s::{BlockDevice, CStorPool, labels};
 use ballast_operator::options::Wanted;
+use k8s_openapi::api::apps::v1::Deployment;
 use k8s_openapi::api::core::v1::{Node, Pod, Taint};
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use kube::ResourceExt as _;
+use kube::core::{Selector, SelectorExt as _};
+use serde_json::{from_value, json};
 use tokio::time::sleep;
 use tonic::Code;
 
@@ -64,6 +67,25 @@ async fn evict_and_destroy(cluster: &Cluster, node: &str) {
     cluster.until("the pool may be evicted", is_released).await;
     assert_eq!(cluster.data_plane.replicas_outside(&cluster.pool_on(node)), cluster.data_plane.replica_count());
     destroy(cluster, node);
+}
+
+/// Whether the pool on this node has a drain guard, in a budget that allows no eviction.
+fn is_guarded(cluster: &Cluster, node: &str) -> bool {
+    let guard = cluster.sim.get::<Deployment>(NAMESPACE, &format!("{}-drain-guard", cluster.pool_on(node)));
+    let Some(guard) = guard else { return false };
+    let (template, budgets) = (guard.spec.template, cluster.sim.list::<PodDisruptionBudget>());
+    assert_eq!(template.spec.unwrap().node_selector.unwrap()[labels::HOSTNAME], node);
+    let pod = template.metadata.unwrap().labels.unwrap();
+    let mut covering = budgets
+        .into_iter()
+        .map(|budget| budget.spec.unwrap())
+        .filter(|budget| Selector::try_from(budget.selector.clone().unwrap()).unwrap().matches(&pod));
+    covering.next().is_some_and(|budget| json!(budget.max_unavailable) == 0) && covering.next().is_none()
+}
+
+fn tolerates_karpenter(cluster: &Cluster, pool: &str) -> bool {
+    let pod = cluster.sim.get::<Deployment>(NAMESPACE, pool).unwrap().spec.template.spec.unwrap();
+    pod.tolerations.iter().flatten().any(|one| one.key.as_deref() == Some("karpenter.sh/disrupted"))
 }
 
 async fn assert_replaced(cluster: &Cluster) {
@@ -194,5 +216,63 @@ async fn a_successor_takes_an_unreserved_device_in_the_vacated_zone_and_an_uncor
     cluster.sim.edit::<Node>("", "node1", |node| node.spec = None).unwrap();
     cluster.volume("pvc-4", 4);
     cluster.until("the pool is used and protected", |c| c.phase("pvc-4") == "Healthy" && !may_evict(c, "node1")).await;
+    operator.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_stopped_pool_is_guarded_and_starts_on_its_draining_node_only_when_the_user_starts_it() {
+    let (mut cluster, operator) = three_nodes(Wanted::On).await;
+    let node = cluster.nodes_of("pvc-1");
+    let pool = cluster.pool_on(&node);
+    let scale = |cluster: &Cluster, replicas| {
+        cluster.sim.edit::<Deployment>(NAMESPACE, &pool, |found| found.spec.replicas = Some(replicas)).unwrap();
+    };
+    scale(&cluster, 0);
+    cluster.data_plane.stop(&pool);
+    // Without any pool's pod, only the guards need the budget.
+    NODES.iter().for_each(|node| assert!(cluster.sim.delete::<Pod>(NAMESPACE, &cluster.pool_on(node))));
+    operator.kill().await;
+    let operator = cluster.start();
+    add_node(&cluster.sim, "spare");
+    taint(&cluster, &node);
+    for _ in 0..200 {
+        assert!(is_guarded(&cluster, &node) && !tolerates_karpenter(&cluster, &pool));
+        sleep(Duration::from_secs(1)).await;
+    }
+
+    scale(&cluster, 1);
+    run_pods(&cluster);
+    let pending = json!({ "phase": "Pending", "conditions": [{ "type": "PodScheduled", "status": "False" }] });
+    cluster.sim.edit::<Pod>(NAMESPACE, &pool, |pod| pod.status = from_value(pending).unwrap()).unwrap();
+    cluster.until("the pool may start on its node", |c| tolerates_karpenter(c, &pool)).await;
+    assert!(is_guarded(&cluster, &node));
+    cluster.data_plane.restart(&pool);
+    let is_released = |cluster: &Cluster| {
+        allow_witnesses(cluster);
+        !is_guarded(cluster, &node)
+    };
+    cluster.until("the guard is deleted", is_released).await;
+    assert_eq!(cluster.data_plane.replicas_outside(&pool), cluster.data_plane.replica_count());
+    cluster.until("an evicted pod would not return", |c| !tolerates_karpenter(c, &pool)).await;
+    assert!(are_healthy(&cluster) && is_guarded(&cluster, &cluster.nodes_of("pvc-1")));
+    operator.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_that_returns_has_no_guard_and_deleting_a_pool_removes_its_guard() {
+    let (cluster, operator) = three_nodes(Wanted::On).await;
+    assert!(NODES.iter().all(|node| is_guarded(&cluster, node)));
+    let returns = |node: &mut Node| _ = node.labels_mut().insert("openebs.io/ephemeral".into(), "false".into());
+    cluster.sim.edit("", "node1", returns).unwrap();
+    cluster.until("the guard is deleted", |c| !is_guarded(c, "node1")).await;
+
+    let pool = cluster.pool_on("node2");
+    cluster.data_plane.stop(&pool);
+    cordon(&cluster, "node2");
+    cluster.annotate(&pool, labels::FORCE_DELETE, Some("true"));
+    assert!(cluster.sim.delete::<CStorPool>("", &pool));
+    let guard = format!("{pool}-drain-guard");
+    cluster.until("the drain can go on", |c| c.sim.get::<Deployment>(NAMESPACE, &guard).is_none()).await;
+    assert!(is_guarded(&cluster, "node3"));
     operator.stop().await;
 }

@@ -21,8 +21,7 @@ pub(super) fn apply(pool: &mut Pool, listed: &objects::Pool, host: Host<'_>) {
             pool.next_step = None;
         }
         Some("emptying") if is_down => {
-            let warning =
-                "Stop the node's replacement: this pool may hold data, and only a running pod holds back a drain.";
+            let warning = "Do not delete the node: this pool may hold data, and must run to be emptied.";
             pool.next_step = Some(format!("{warning} {}", pool.next_step.take().unwrap_or_default()));
         }
         Some("emptying") if pool.state == State::Healthy => {

@@ -56,7 +56,14 @@ pub(super) fn run(command: KubernetesCommand) -> anyhow::Result<()> {
         KubernetesCommand::Kubectl(args) => kubectl::run(args),
         KubernetesCommand::Ndm(args) => ndm::run(args),
         KubernetesCommand::NfsServer(args) => nfs_server::run(args),
+        KubernetesCommand::DrainGuard => small_runtime(wait_for_signal()),
     }
+}
+
+/// A container's first process is not stopped by a signal that it does not handle.
+async fn wait_for_signal() -> anyhow::Result<()> {
+    StopSignals::new()?.next().await;
+    Ok(())
 }
 
 /// Runs `work` under leader election. Fails if the lease is lost.
