@@ -61,25 +61,20 @@ fn toleration(key: Option<&str>, effect: &str) -> Toleration {
     Toleration { key, operator, effect, ..Toleration::default() }
 }
 
-fn drain_taints() -> impl Iterator<Item = &'static str> {
-    [CORDON_TAINT, EKS_TAINT.0].into_iter().chain(DELETION_TAINTS)
-}
-
-/// Admits a pod to a node that is being drained.
-pub(crate) fn drain_tolerations() -> impl Iterator<Item = Toleration> {
-    drain_taints().map(|key| toleration(Some(key), "NoSchedule"))
-}
-
-/// Admits a drain guard to this node, and lets nothing but a refusable eviction remove it. The result does not
-/// change when the node is drained or fails, so neither replaces the guard.
-pub(crate) fn guard_tolerations(node: &Node) -> Vec<Toleration> {
+/// Admits a pod to this node, also during a drain. A drainer may add a taint of its own.
+pub(crate) fn drain_tolerations(node: &Node) -> Vec<Toleration> {
     let lasting = taints(node).filter(|taint| taint.effect == "NoSchedule" && !taint.key.starts_with(CONDITION_TAINTS));
-    let mut keys: BTreeSet<&str> = lasting.map(|taint| taint.key.as_str()).collect();
-    for key in drain_taints() {
-        keys.insert(key);
-    }
-    let keys = keys.into_iter().filter(|key| !KARPENTER_TAINTS.contains(key));
-    keys.map(|key| toleration(Some(key), "NoSchedule")).chain([toleration(None, "NoExecute")]).collect()
+    let known = [CORDON_TAINT, EKS_TAINT.0].into_iter().chain(DELETION_TAINTS);
+    let keys: BTreeSet<&str> = known.chain(lasting.map(|taint| taint.key.as_str())).collect();
+    keys.into_iter().map(|key| toleration(Some(key), "NoSchedule")).collect()
+}
+
+/// Admits a drain guard to this node, and lets nothing but a refusable eviction remove it.
+pub(crate) fn guard_tolerations(node: &Node) -> Vec<Toleration> {
+    let mut tolerations = drain_tolerations(node);
+    tolerations.retain(|one| !one.key.as_deref().is_some_and(|key| KARPENTER_TAINTS.contains(&key)));
+    tolerations.push(toleration(None, "NoExecute"));
+    tolerations
 }
 
 /// Whether a preferred node affinity can bring the pod to this node. With the scheduler's default weights, even a
@@ -183,8 +178,10 @@ mod tests {
         ] {
             let node = node(&[dedicated, taint]);
             assert_eq!(admits(&node, &tolerations), is_admitted, "{taint:?}");
-            assert_eq!(guard_tolerations(&node), tolerations, "{taint:?} would replace the guard");
+            assert_eq!(guard_tolerations(&node), tolerations, "{taint:?}");
         }
+        let drained = node(&[dedicated, ("karpenter.sh/disrupted", "NoSchedule"), ("example.com/drain", "NoSchedule")]);
+        assert!(admits(&drained, &drain_tolerations(&drained)));
     }
 
     #[test]

@@ -73,10 +73,10 @@ pub(crate) async fn ensure(claim: &StoragePoolClaim, pools: &[CStorPool], contex
     // A pod may lose its label only while the shared budget is closed, or all volumes are known.
     let result = if rules.blocker.is_some() {
         let closed = shared(false).await;
-        let labelled = label_pods(claim, &rules, closed.is_ok(), context).await;
+        let labelled = label_pods(claim, &pools, &rules, closed.is_ok(), context).await;
         closed.and(labelled)
     } else {
-        let labelled = label_pods(claim, &rules, true, context).await;
+        let labelled = label_pods(claim, &pools, &rules, true, context).await;
         let needs_labels = rules.pools.values().any(|rule| matches!(rule, Rule::Refused(_) | Rule::WhenEmpty));
         shared(labelled.is_ok() || !needs_labels).await.and(labelled)
     };
@@ -85,8 +85,7 @@ pub(crate) async fn ensure(claim: &StoragePoolClaim, pools: &[CStorPool], contex
         context.publish_event(claim, true, "NoDisruptionBudget", &note).await;
     }
     for pool in pools {
-        let needs_guard = matches!(rules.pools.get(&pool.name_any()), Some(Rule::WhenEmpty));
-        if let Err(error) = guard::ensure(pool, needs_guard, context).await {
+        if let Err(error) = guard::ensure(pool, rules.needs_guard(pool), context).await {
             context.publish_event(pool, true, "NoDrainGuard", &format!("cannot update its drain guard: {error}")).await;
         }
         explain(pool, &rules, context).await;
@@ -99,15 +98,17 @@ async fn explain(pool: &CStorPool, rules: &Rules, context: &Context) {
     let Some(node) = context.node(&pool.spec.host_name).filter(|node| is_cordoned(node)) else { return };
     let responds = context.observations.fresh(&name).is_some();
     let reason = match (rules.pools.get(&name), &rules.blocker) {
-        (Some(Rule::WhenEmpty), _) if !responds && guard::is_running(pool, context) => format!(
-            "it does not respond, and may hold data. Start it, so that it can be emptied. To give that data up \
-             instead, run `kubectl annotate csp {name} {}=true --overwrite` and `kubectl delete csp {name}`",
-            labels::FORCE_DELETE
-        ),
-        (Some(Rule::WhenEmpty), _) if !responds => String::from(
-            "it does not respond, and may hold data. Its drain guard is not ready either, so the drain may not be \
-             held back. Stop the drain, uncordon the node and start the pool",
-        ),
+        (Some(Rule::WhenEmpty), _) if !responds => {
+            let warning = match guard::is_running(pool, context) {
+                true => "",
+                false => " Its drain guard is not ready either, so the drain may not be held back.",
+            };
+            format!(
+                "it does not respond, and may hold data.{warning} Start it, so that it can be emptied. To give that \
+                 data up instead, run `kubectl annotate csp {name} {}=true --overwrite` and `kubectl delete csp {name}`",
+                labels::FORCE_DELETE
+            )
+        }
         (Some(Rule::WhenEmpty), _) => String::from(
             "this node will not return, so its replicas must first move to other pools. If they stay, \
              the volumes' status says why; they may need another node with a pool",
@@ -140,7 +141,13 @@ fn wanted_label<'a>(pod: &'a Pod, rules: &Rules, may_release: bool) -> Option<&'
 }
 
 /// Creates the budgets that the labels need, sets the labels, and deletes the other budgets.
-async fn label_pods(claim: &StoragePoolClaim, rules: &Rules, may_release: bool, context: &Context) -> kube::Result<()> {
+async fn label_pods(
+    claim: &StoragePoolClaim,
+    pools: &[&CStorPool],
+    rules: &Rules,
+    may_release: bool,
+    context: &Context,
+) -> kube::Result<()> {
     let client: Api<Pod> = api::namespaced(&context.client, &context.options.namespace);
     let selector = format!("{}=cstor-pool,{}={}", labels::APP, labels::STORAGE_POOL_CLAIM, claim.name_any());
     let pods = client.list(&ListParams::default().labels(&selector)).await?.items;
@@ -150,10 +157,11 @@ async fn label_pods(claim: &StoragePoolClaim, rules: &Rules, may_release: bool, 
     for kind in [Budget::InUse, Budget::Ephemeral] {
         let object = budget(&context.options, claim, kind);
         // A stopped pool has no pod, but it has a guard.
-        let has_guards = kind == Budget::Ephemeral && rules.pools.values().any(|rule| matches!(rule, Rule::WhenEmpty));
-        if has_guards || wanted.iter().any(|(_, label)| *label == kind.label()) {
+        let guarded = || pools.iter().filter(|pool| kind == Budget::Ephemeral && rules.needs_guard(pool));
+        if guarded().next().is_some() || wanted.iter().any(|(_, label)| *label == kind.label()) {
             // While no pod has the label, the cache may show a budget that was just deleted.
-            let trusts_cache = pods.iter().any(|pod| label_of(pod) == kind.label());
+            let trusts_cache = pods.iter().any(|pod| label_of(pod) == kind.label())
+                || guarded().any(|pool| guard::exists(pool, context));
             apply(object, trusts_cache, context).await?;
         } else {
             unused.extend(context.cached(&context.budgets, &object.name_any()));

@@ -49,7 +49,7 @@ pub(super) fn is_locked_out(pool: &CStorPool, deployment: &Deployment) -> bool {
 }
 
 /// Lets the pool's pod start on its node during the drain.
-pub(super) fn readmit(deployment: &mut Deployment) {
+pub(super) fn readmit(deployment: &mut Deployment, node: &Node) {
     deployment.annotations_mut().insert(READMITTED.to_owned(), String::from("true"));
     deployment
         .spec
@@ -58,7 +58,7 @@ pub(super) fn readmit(deployment: &mut Deployment) {
         .get_or_insert_default()
         .tolerations
         .get_or_insert_default()
-        .extend(drain_tolerations());
+        .extend(drain_tolerations(node));
 }
 
 pub(super) fn is_readmitted(deployment: &Deployment) -> bool {

@@ -57,6 +57,10 @@ impl Rules {
         }
         Self { pools, blocker }
     }
+
+    pub(super) fn needs_guard(&self, pool: &CStorPool) -> bool {
+        matches!(self.pools.get(&pool.name_any()), Some(Rule::WhenEmpty))
+    }
 }
 
 fn own_rule(pool: &CStorPool, needed_by: Option<&String>, context: &Context) -> Rule {

@@ -2,13 +2,15 @@
 //!
 //! A PodDisruptionBudget protects only a pod that runs. A pool's own pod does not while the pool is stopped, or
 //! while that pod is replaced. The guard is in the same budget, so it holds back the drain meanwhile.
+//!
+//! A working guard is never replaced, not even by an upgrade. `kubectl drain` waits only for the pods that it
+//! listed at its start, and the second pod of a rolling update would let the budget allow an eviction.
 
 use ballast_api::k8s::{CStorPool, labels};
-use k8s_openapi::api::apps::v1::{Deployment, DeploymentSpec, DeploymentStrategy, RollingUpdateDeployment};
+use k8s_openapi::api::apps::v1::{Deployment, DeploymentSpec, DeploymentStrategy};
 use k8s_openapi::api::core::v1::{Container, Node, PodSpec, PodTemplateSpec, ResourceRequirements};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, ObjectMeta};
-use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use kube::{Api, ResourceExt as _};
 
 use super::eviction::WHEN_EMPTY;
@@ -25,12 +27,16 @@ fn name(pool: &CStorPool) -> String {
     format!("{}-drain-guard", pool.name_any())
 }
 
+pub(super) fn exists(pool: &CStorPool, context: &Context) -> bool {
+    context.cached(&context.deployments, &name(pool)).is_some()
+}
+
 pub(super) fn is_running(pool: &CStorPool, context: &Context) -> bool {
     let deployment = context.unpacked(&context.deployments, &name(pool));
     deployment.and_then(|deployment| deployment.status.as_ref()?.ready_replicas).unwrap_or(0) > 0
 }
 
-/// Creates, updates or deletes the pool's guard, and warns if Kubernetes does not run it.
+/// Creates, repairs or deletes the pool's guard, and warns if Kubernetes does not run it.
 pub(super) async fn ensure(pool: &CStorPool, is_needed: bool, context: &Context) -> kube::Result<()> {
     let deployments: Api<Deployment> = api::namespaced(&context.client, &context.options.namespace);
     let (name, pool_name) = (name(pool), pool.name_any());
@@ -38,15 +44,15 @@ pub(super) async fn ensure(pool: &CStorPool, is_needed: bool, context: &Context)
     if !is_needed {
         return if current.is_some() { api::delete(&deployments, &name).await } else { Ok(()) };
     }
-    // A new operator assumes that every pool has data until it has polled it.
-    let node = context.node(&pool.spec.host_name).filter(|_| context.observations.was_polled(&pool_name));
-    let Some(node) = node else { return Ok(()) };
+    let is_due = match current {
+        // A new operator assumes that every pool has data until it has polled it.
+        None => context.observations.was_polled(&pool_name),
+        // On a dead node, an unready guard still holds back the drain.
+        Some(_) => !is_running(pool, context) && context.observations.fresh(&pool_name).is_some(),
+    };
+    let (true, Some(node)) = (is_due, context.node(&pool.spec.host_name)) else { return Ok(()) };
     api::ensure(&deployments, &deployment(&context.options, pool, &node), current.as_deref()).await?;
-    // A silent pool has its own warning, and its node may be down.
-    if !is_running(pool, context)
-        && context.observations.fresh(&pool_name).is_some()
-        && let Some(obstacle) = pods::obstacle(&name, context).await
-    {
+    if let Some(obstacle) = pods::obstacle(&name, context).await {
         let note = format!("do not stop or restart this pool, because {name} does not run: {}", obstacle.message);
         context.publish_event(pool, true, "NoDrainGuard", &note).await;
     }
@@ -86,19 +92,13 @@ fn deployment(options: &Options, pool: &CStorPool, node: &Node) -> Deployment {
         tolerations: Some(nodes::guard_tolerations(node)),
         ..PodSpec::default()
     };
-    // The old pod stays until its replacement runs.
-    let surge =
-        RollingUpdateDeployment { max_surge: Some(IntOrString::Int(1)), max_unavailable: Some(IntOrString::Int(0)) };
     Deployment {
         metadata: owned_by(metadata(options, &name(pool), selector), pool),
         spec: DeploymentSpec {
             replicas: Some(1),
             revision_history_limit: Some(0),
             selector: LabelSelector { match_labels: Some(text_map(selector)), match_expressions: None },
-            strategy: Some(DeploymentStrategy {
-                type_: Some(String::from("RollingUpdate")),
-                rolling_update: Some(surge),
-            }),
+            strategy: Some(DeploymentStrategy { type_: Some(String::from("Recreate")), rolling_update: None }),
             template: PodTemplateSpec {
                 metadata: Some(ObjectMeta { labels: Some(pod_labels), ..ObjectMeta::default() }),
                 spec: Some(pod),

@@ -324,8 +324,10 @@ async fn ensure_deployment(
     let is_emptying = Departure::of(pool) == Some(Departure::Emptying);
     let is_locked_out = current.as_deref().is_some_and(|current| departure::is_locked_out(pool, current));
     let is_readmitted = current.as_deref().is_some_and(departure::is_readmitted);
-    if is_locked_out || (is_emptying && is_readmitted) {
-        departure::readmit(&mut wanted);
+    if (is_locked_out || (is_emptying && is_readmitted))
+        && let Some(node) = context.node(&pool.spec.host_name)
+    {
+        departure::readmit(&mut wanted, &node);
     }
     // Otherwise its pod would return after each eviction, and the drain would never end.
     let must_leave = is_readmitted && Departure::of(pool) == Some(Departure::Emptied);

@@ -276,3 +276,22 @@ async fn a_node_that_returns_has_no_guard_and_deleting_a_pool_removes_its_guard(
     assert!(is_guarded(&cluster, "node3"));
     operator.stop().await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn an_upgrade_replaces_only_a_guard_that_is_not_ready_beside_a_running_pool() {
+    let (mut cluster, operator) = three_nodes(Wanted::On).await;
+    let guards = NODES.map(|node| format!("{}-drain-guard", cluster.pool_on(node)));
+    let ready = |guard: &mut Deployment| guard.status = from_value(json!({ "readyReplicas": 1 })).unwrap();
+    cluster.sim.edit(NAMESPACE, &guards[0], ready).unwrap();
+    cluster.data_plane.stop(&cluster.pool_on("node2"));
+    operator.stop().await;
+    cluster.image = String::from("ballast:2");
+    let operator = cluster.start();
+    sleep(Duration::from_secs(60)).await;
+    let images = guards.map(|name| {
+        let pod = cluster.sim.get::<Deployment>(NAMESPACE, &name).unwrap().spec.template.spec.unwrap();
+        pod.containers[0].image.clone().unwrap()
+    });
+    assert_eq!(images, ["ballast:1", "ballast:1", "ballast:2"]);
+    operator.stop().await;
+}
