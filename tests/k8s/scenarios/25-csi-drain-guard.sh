@@ -13,8 +13,8 @@ source "$K8S_LIB/drain.sh"
 NS=csi-drain-guard
 
 workload() {
-  REPLICAS=1 csi_class $NS | sed s/cstorPoolCluster/storagePoolClaim/
-  CLASS=$NS csi_claim data 256Mi
+  REPLICAS=1 csi_class $NS-1 | sed s/cstorPoolCluster/storagePoolClaim/
+  CLASS=$NS-1 csi_claim data 256Mi
   csi_pod data data
 }
 find_replica() {
