@@ -204,7 +204,11 @@ async fn disks_say_why_they_are_not_usable() {
         ("split", json!({"spec": {"partitioned": "Yes"}}), "Unusable /dev/sdb: it has partitions"),
         ("gone", json!({"status": {"state": "Inactive"}}), "Unusable /dev/sdb: it is no longer attached"),
         ("foreign", json!({"status": {"poolID": "abc"}}), "Unusable /dev/sdb: it holds pool abc"),
-        ("node1", json!({"status": {"claimState": "Released"}}), "Unusable /dev/sdb: it is being wiped"),
+        (
+            "wiped",
+            json!({"metadata": {"labels": {"kubernetes.io/hostname": "host1"}}, "status": {"claimState": "Released"}}),
+            "Unusable /dev/sdb: it is being wiped",
+        ),
         (
             "left",
             json!({"status": {"claimState": "Released"}}),
