@@ -1,11 +1,11 @@
 #!/usr/bin/env bash
-# Runs the shell blocks of docs/start/kubernetes.md as written, and those of docs/start/getting-started.md on the
-# User-Mode Linux node, which has a kernel initiator. In place of the "Build" block, the guest uses the
-# binary in BALLAST_DIR (target/debug). The guest cannot see the host's /tmp.
+# Runs the README's kubectl and helm commands and the shell blocks of docs/start/kubernetes.md as written. Those of
+# docs/start/getting-started.md run on the User-Mode Linux node, which has a kernel initiator. In place of the "Build"
+# block, the guest uses the binary in BALLAST_DIR (target/debug). The guest cannot see the host's /tmp.
 #
 # cluster: nodes=3 uml=1 alone
 # minutes: 15
-# covers: crates/ballast/ crates/local/ charts/ docs/start/kubernetes.md docs/start/getting-started.md
+# covers: crates/ballast/ crates/local/ charts/ README.md docs/start/kubernetes.md docs/start/getting-started.md
 # covers: examples/storagepoolclaim-sparse.yaml examples/csi-storageclass.yaml examples/csi-pvc.yaml
 source "$K8S_LIB/scenario.sh"
 
@@ -18,6 +18,11 @@ blocks() { # page section-pattern
 run_section() { # section of kubernetes.md
   local script
   script=$(blocks kubernetes.md "$1") && [ -n "$script" ] && (cd "$ROOT" && bash -ex -c "$script")
+}
+run_readme() {
+  local script
+  script=$(sed -n '/^    kubectl create namespace/,/^$/p' "$ROOT/README.md") && [[ $script == *'kubectl wait'* ]] &&
+    (cd "$ROOT" && bash -ex -c "$script")
 }
 
 # Gives the local images the names that the chart uses by default.
@@ -41,6 +46,9 @@ getting_started() {
 }
 
 check "the images have the chart's default names" tag_images
+check "README.md" run_readme
+check "that installation is removed" run_section Uninstall
+check "its namespace is deleted" kubectl delete namespace openebs --timeout=3m
 for section in Install 'Create a volume' Uninstall; do check "kubernetes.md: $section" run_section "$section"; done
 check "the namespace is deleted" kubectl delete namespace openebs --timeout=3m
 if [ -n "$UML_NODES" ]; then
