@@ -1,10 +1,10 @@
 #!/usr/bin/env bash
 # Checks that each way to install Ballast gives a program that serves a volume outside the checkout.
-# Both need a release build, so CI does not run this.
+# Each needs its own optimised build, so CI does not run this.
 #
-#   tests/install.sh [archive] [cargo]      default: both
+#   tests/install.sh [archive] [cargo] [run]      default: all
 #
-# `archive` runs scripts/package.sh. `cargo` runs `cargo install --git` on the last commit.
+# `archive` runs scripts/package.sh, `cargo` runs `cargo install --git` on the last commit, and `run` runs scripts/run.sh.
 set -euo pipefail
 root=$(cd "$(dirname "$0")/.." && pwd)
 export PATH=$PATH:${CARGO_HOME:-$HOME/.cargo}/bin:$root/target/tools
@@ -20,10 +20,12 @@ trap 'exit 130' INT TERM
 
 die() { echo "FAILED: $*" >&2; exit 1; }
 
-serves_a_volume() { # program
+serves_a_volume() { # program [command to run instead of its `up`]
+  local start=("${@:2}")
+  [ $# -gt 1 ] || start=("$1" up)
   local address=127.$((RANDOM % 200 + 20)).$((RANDOM % 250 + 1)).1 deadline=$((SECONDS + 120))
   cd "$(mktemp -d "$work/run.XXXXXX")"
-  "$1" up --portal "$address:3260" --dashboard "$address:9580" >up.log 2>&1 &
+  "${start[@]}" --portal "$address:3260" --dashboard "$address:9580" >up.log 2>&1 &
   up=$!
   until "$1" volume list 2>/dev/null | grep -q Healthy; do
     if ! kill -0 "$up" || [ $SECONDS -gt $deadline ]; then die "no healthy volume: $(cat up.log)"; fi
@@ -53,12 +55,19 @@ check_cargo() {
   serves_a_volume "$work/cargo/bin/ballast"
 }
 
+check_run() {
+  # This call builds the program, which takes longer than a start may.
+  "$root/scripts/run.sh" --help >/dev/null
+  serves_a_volume "$(realpath "${CARGO_TARGET_DIR:-$root/target}/local/ballast")" "$root/scripts/run.sh"
+}
+
 "$root/scripts/install-tools.sh" --for core --skip s3
-[ $# -gt 0 ] || set -- archive cargo
+[ $# -gt 0 ] || set -- archive cargo run
 for way in "$@"; do
   case $way in
     archive) check_archive ;;
     cargo) check_cargo ;;
+    run) check_run ;;
     *) sed -n '2,7s/^# \{0,1\}//p' "$0" >&2; exit 2 ;;
   esac
   echo "ok $way"

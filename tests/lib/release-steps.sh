@@ -26,5 +26,5 @@ step upgrade-from-a9019dc 120 RELEASE=a9019dc tests/k8s/run --strict 61
 for part in simulation seeds file_systems database campaign undo; do step "soak-$part" 360 tests/soak.sh $part; done
 step soak-campaign-single-target 120 CAMPAIGN_STANDBY=0 CAMPAIGN_SECONDS=1800 tests/soak.sh campaign
 step soak-kills 120 tests/kill-test.sh
-step packages 120 tests/install.sh
+for way in archive cargo run; do step "package-$way" 90 tests/install.sh $way; done
 step arm64 180 tests/arm64.sh
