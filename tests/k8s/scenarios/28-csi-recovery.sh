@@ -27,6 +27,14 @@ lose_all_objects() {
   done
   kubectl delete namespace "$SPACE" --timeout=180s
 }
+release_devices() {
+  kubectl -n "$SPACE" get blockdevices -o name |
+    xargs kubectl -n "$SPACE" patch --subresource status --type merge --patch '{"status": {"claimState": "Released"}}'
+}
+devices_keep_their_pools() {
+  kubectl -n "$SPACE" get blockdevices -o json |
+    jq -e '[.items[].status] | ., (all(.claimState == "Unclaimed") and (map(.poolID | values) | length == 3))'
+}
 orphan_id() { kubectl get cstorpools -o json | jq -er --arg name "$volume" '
   first(.items[].status.conditions[]? | select(.type == "OrphanedReplicas").message | capture("(?<id>[-0-9a-f]{36}) \\(" + $name).id)'; }
 adoption() {
@@ -56,6 +64,8 @@ check "all objects are lost" lose_all_objects
 check "the chart installs again" install_ballast --set ndm.sparse.size=$((8 << 30)) "${ON_KEPT[@]}"
 eventually 60 "the devices are found" devices_are_there 3
 check "they are marked for adoption" kubectl -n "$SPACE" annotate blockdevices --all openebs.io/adopt=true
+check "they are released" release_devices
+eventually 60 "they become free without a wipe" devices_keep_their_pools
 eventually 90 "a CStorPoolCluster names them" apply csi_pool_cluster
 eventually 180 "the pools are healthy" csi_pools_are_healthy
 eventually 180 "they report the volume" orphan_id

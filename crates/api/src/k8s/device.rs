@@ -195,6 +195,12 @@ impl DeviceHealth {
 }
 
 impl BlockDevice {
+    /// Whether an administrator has marked the pool on this device for adoption. Such a device is never wiped.
+    pub fn is_adopted(&self) -> bool {
+        let value = self.metadata.annotations.as_ref().and_then(|all| all.get(super::records::ADOPT));
+        value.is_some_and(|value| value == "true")
+    }
+
     /// `None` if the health is unknown, in which case the device may be failing.
     ///
     /// An older node disk manager sets no label, and reports a fault only in `status.message`. So

@@ -1,8 +1,8 @@
 //! Computes the API writes from the difference between desired and observed state.
 //!
 //! The node disk manager owns the spec, labels and status, and writes them with server-side apply. The operator owns
-//! `status.claimState`. That field is set to `Unclaimed` here only when it is empty or after a wipe, and always with a
-//! resource version precondition.
+//! `status.claimState`. That field is set to `Unclaimed` here only when it is empty, after a wipe, or for a released
+//! device that is marked for adoption. That write always has a resource version precondition.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -44,11 +44,12 @@ pub struct Release {
     pub in_use: Option<String>,
 }
 
-/// This node's released devices, except those in `cleaned`, which are already wiped.
+/// This node's devices that need a wipe. Those in `cleaned` are already wiped.
 pub fn releases(desired: &[Desired], objects: &Objects, cleaned: &BTreeSet<String>) -> Vec<Release> {
     let released = desired.iter().filter(|wanted| {
-        let object = objects.devices.get(&wanted.name);
-        !cleaned.contains(&wanted.name) && object.is_some_and(|object| is_managed(object) && is_released(object))
+        // The mark can come after the release, for example while the node is down.
+        let needs_wipe = |object: &BlockDevice| is_managed(object) && is_released(object) && !object.is_adopted();
+        !cleaned.contains(&wanted.name) && objects.devices.get(&wanted.name).is_some_and(needs_wipe)
     });
     released
         .map(|wanted| Release {
@@ -64,7 +65,7 @@ pub fn releases(desired: &[Desired], objects: &Objects, cleaned: &BTreeSet<Strin
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Wipes {
     /// The wiped devices. A released device becomes `Unclaimed` only if it is listed here and the last scan found it
-    /// blank. The scan alone is not enough, because it may predate the pool's writes.
+    /// blank, unless it is marked for adoption. The scan alone is not enough, because it may predate the pool's writes.
     pub cleaned: BTreeSet<String>,
     /// Why each of the other wipes failed or was refused.
     pub trouble: BTreeMap<String, String>,
@@ -140,7 +141,8 @@ fn device_writes(wanted: &Desired, object: Option<&BlockDevice>, wipes: &Wipes, 
     let message = wipe_error.or_else(|| wanted.message.clone());
     let recorded = object.status.as_ref().and_then(|status| status.pool_id.as_deref()).filter(|_| !wanted.readable);
     status_write(object, "Active", message.as_deref(), wanted.pool_id.as_deref().or(recorded), writes);
-    if claim_state(object).is_empty() || (released && wanted.blank && wipes.cleaned.contains(name)) {
+    let is_wiped = wanted.blank && wipes.cleaned.contains(name);
+    if claim_state(object).is_empty() || (released && (is_wiped || object.is_adopted())) {
         writes.push(Write::Unclaim(name.clone(), object.metadata.resource_version.clone()));
     }
 }

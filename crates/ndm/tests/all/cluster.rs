@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use ballast_api::k8s::records::ADOPT;
 use ballast_api::k8s::{BlockDevice, Disk as DiskObject};
 use ballast_apisim::{ApiSim, Fault, Verb};
 use ballast_ndm::Options;
@@ -223,6 +224,26 @@ async fn released_devices_are_wiped_unless_in_use() {
     // Once the pool closes, the next retry wipes the device.
     open.close().unwrap();
     wait_at(&sim, "n1", "/dev/vdd", |object| claim(object) == "Unclaimed").await;
+    ndm.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_released_device_that_is_marked_for_adoption_keeps_its_pool() {
+    let mut fake = Fake::new();
+    fake.add(disk("vdb", GIB));
+    let sim = cluster(&["n1"]);
+    let ndm = start(&sim, "n1", &fake);
+    let name = wait_at(&sim, "n1", "/dev/vdb", |object| claim(object) == "Unclaimed").await.name_any();
+    ndm.kill().await;
+    let pool = label(&fake.path("dev/vdb"));
+    set_claim_state(&sim, &name, "Released").await;
+    let mark = |object: &mut BlockDevice| _ = object.annotations_mut().insert(ADOPT.into(), "true".into());
+    sim.edit(NS, &name, mark).unwrap();
+
+    let ndm = start(&sim, "n1", &fake);
+    let object = wait_at(&sim, "n1", "/dev/vdb", |object| claim(object) == "Unclaimed").await;
+    assert!(ballast_pool::label_of(&fake.path("dev/vdb")).unwrap().is_some(), "the device was wiped");
+    assert_eq!(object.status.unwrap().pool_id, Some(pool));
     ndm.stop().await;
 }
 

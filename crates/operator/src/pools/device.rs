@@ -21,12 +21,6 @@ pub(crate) fn is_sparse(device: &BlockDevice) -> bool {
     device.labels().get(labels::DEVICE_TYPE).is_some_and(|kind| kind == "sparse")
 }
 
-/// Whether an administrator has marked the pool on this device for adoption. Such a device is never
-/// wiped.
-pub(crate) fn is_adopted(device: &BlockDevice) -> bool {
-    device.annotations().get(ballast_api::k8s::records::ADOPT).is_some_and(|value| value == "true")
-}
-
 /// The device's kubernetes.io/hostname label, or else the name of its node.
 pub(crate) fn host_of(device: &BlockDevice) -> String {
     device.labels().get(labels::HOSTNAME).unwrap_or(&device.spec.node_attributes.node_name).clone()
@@ -68,7 +62,7 @@ pub(crate) fn ineligibility(device: &BlockDevice, sparse: bool, by_name: bool) -
         return Some(String::from("it is smaller than 1 GiB"));
     }
     if let Some(pool) = status.pool_id.filter(|id| !id.is_empty())
-        && !(by_name && is_adopted(device))
+        && !(by_name && device.is_adopted())
     {
         return Some(format!("it has the label of pool {pool}"));
     }

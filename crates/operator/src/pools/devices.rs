@@ -151,7 +151,7 @@ async fn release(pool: &CStorPool, device: &str, context: &Context) -> Result<()
         api::delete(&devices, device).await?;
     } else if let Some(object) = object {
         let mut status = object.status.clone().unwrap_or_default();
-        status.claim_state = String::from(if super::device::is_adopted(&object) { "Unclaimed" } else { "Released" });
+        status.claim_state = String::from(if object.is_adopted() { "Unclaimed" } else { "Released" });
         api::set_status(&devices, device, object.status.as_ref(), &status).await?;
         api::merge(&devices, device, &json!({ "spec": { "claimRef": null } })).await?;
     }

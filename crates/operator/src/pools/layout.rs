@@ -9,7 +9,7 @@ use ballast_api::k8s::{BlockDevice, CStorPool, StoragePoolClaim, labels};
 use kube::ResourceExt as _;
 use serde::{Deserialize, Serialize};
 
-use super::device::{host_of, ineligibility, is_adopted, is_sparse, path_of};
+use super::device::{host_of, ineligibility, is_sparse, path_of};
 use super::mirrors::{self, Swap};
 use super::moved;
 use super::select::{Growth, Pick, PickedDevice, Selection, device_names, retire};
@@ -238,7 +238,7 @@ impl Planner<'_> {
         if let Some(owner) = self.pools.iter().find(|pool| device_names(pool).any(|used| used == name)) {
             return Some(format!("it belongs to pool {}", owner.name_any()));
         }
-        if let Some(owner) = self.pools.iter().find(|pool| moved::holds(device, pool) && !is_adopted(device)) {
+        if let Some(owner) = self.pools.iter().find(|pool| moved::holds(device, pool) && !device.is_adopted()) {
             let (pool, names) = (owner.name_any(), device_names(owner).collect::<Vec<_>>().join(", "));
             let mut reason = format!("it holds pool {pool}, whose devices must stay listed as {names}");
             if owner.spec.host_name != host {
