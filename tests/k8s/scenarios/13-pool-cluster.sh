@@ -51,6 +51,17 @@ reports() { # stripe|mirror "reason healthy/provisioned/desired"
 instance() { # stripe|mirror node filter
   own get cspi -l "openebs.io/cstor-pool-cluster=cstor-$1,kubernetes.io/hostname=$2" -o json | jq -er ".items[0] | $3"
 }
+set_rebuild_rate() { # node MiB/s
+  local pool config
+  pool=$(instance mirror "$1" .metadata.name) || return 1
+  config=$(kubectl get csp "$pool" -o json | jq -c --arg rate "$2" \
+    '.metadata.annotations["cas.openebs.io/config"] | fromjson + [{name: "RebuildMiBPerSecond", value: $rate}]') &&
+    kubectl annotate csp "$pool" --overwrite "cas.openebs.io/config=$config"
+}
+has_rebuild_rate() { # node MiB/s
+  own get pods -l "openebs.io/cstor-pool=$(instance mirror "$1" .metadata.name)" -o 'jsonpath={.items[*].spec.containers[0].args}' |
+    grep -F "\"--rebuild-rate\",\"$2Mi\""
+}
 has_two_devices_of_space() { instance "$1" "$2" '.status.capacity.total | ., (rtrimstr("M") | tonumber > 3000)'; }
 warns() { own get events --field-selector "involvedObject.name=cstor-$1,type=Warning" | grep -F "$2"; }
 header() { own get "$@" | awk 'NR == 1 { $1 = $1; print }'; }
@@ -92,6 +103,8 @@ check "a pod writes to it" write_data mirrored
 expect "the target has the policy's limit" 768Mi own get pod "$(target_of mirrored)" -o 'jsonpath={.spec.containers[0].resources.limits.memory}'
 eventually 60 "the instance counts the replica" instance mirror node1 '.status.healthyReplicas == 1'
 
+check "a pool gets its own rebuild rate" set_rebuild_rate node2 64
+eventually 180 "its pod has that rate" has_rebuild_rate node2 64
 check "compression is accepted" edit mirror add 0/poolConfig/compression '"lz4"'
 eventually 30 "a Warning event says that it is ignored" warns mirror "compression is ignored"
 check "a mirror leg is replaced" edit mirror replace 0/dataRaidGroups/0/blockDevices/0 "$(entry node1 d)"
@@ -99,6 +112,7 @@ eventually 300 "the old leg is wiped and released" device_is_free node1 b
 check "a second mirror is added" edit mirror add 0/dataRaidGroups/- "{\"blockDevices\": [$(entry node1 b), $(entry node1 e)]}"
 eventually 300 "the mirrored pool has grown" has_two_devices_of_space mirror node1
 eventually 120 "the pools are online again" reports mirror "Online 3/3/3"
+check "the pool has kept its rate" has_rebuild_rate node2 64
 own get cspc,cspi -o wide
 check "deletion is requested while in use" own delete cspc cstor-mirror --wait=false
 eventually 60 "it waits for the volume" reports mirror "InUse 3/3/3"

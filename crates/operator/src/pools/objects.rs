@@ -33,6 +33,12 @@ const PEERS_DIR: &str = "/etc/ballast/peers";
 const GRPC_PORT_NAME: &str = "pool-grpc";
 /// The setting that carries the priorityClassName of a CStorPoolCluster.
 pub(crate) const PRIORITY_CLASS: &str = "PoolPriorityClassName";
+/// Each rate limit's flag, its setting, and its lowest value in MiB/s.
+pub(super) const RATES: [(&str, &str, u32); 3] = [
+    ("--rebuild-rate", "RebuildMiBPerSecond", 1),
+    ("--defrag-rate", "DefragMiBPerSecond", 0),
+    ("--scrub-rate", "ScrubMiBPerSecond", 1),
+];
 
 /// The longest label value and Service name.
 pub(crate) const MAX_NAME: usize = 63;
@@ -199,11 +205,7 @@ fn priority_class(pool: &CStorPool) -> Option<String> {
 pub(crate) fn rate_flags(pool: &CStorPool) -> Result<Vec<String>, ballast_api::k8s::config::ConfigError> {
     let config = Config::parse(pool.annotations().get(labels::CONFIG).map_or("", String::as_str))?;
     let mut flags = Vec::new();
-    for (flag, name, least) in [
-        ("--rebuild-rate", "RebuildMiBPerSecond", 1),
-        ("--defrag-rate", "DefragMiBPerSecond", 0),
-        ("--scrub-rate", "ScrubMiBPerSecond", 1),
-    ] {
+    for (flag, name, least) in RATES {
         match config.number(name, least, 100_000)? {
             Some(0) => flags.extend([flag, "0"].map(String::from)),
             Some(rate) => flags.extend([String::from(flag), format!("{rate}Mi")]),

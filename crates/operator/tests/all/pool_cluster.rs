@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use ballast_api::k8s::pool_cluster::CStorPoolClusterSpec;
 use ballast_api::k8s::{
-    BlockDevice, BlockDeviceClaim, CStorPoolCluster, CStorPoolInstance, CStorVolume, StoragePoolClaim, labels, quantity,
+    BlockDevice, BlockDeviceClaim, CStorPool, CStorPoolCluster, CStorPoolInstance, CStorVolume, StoragePoolClaim,
+    labels, quantity,
 };
 use ballast_apisim::Fault;
 use k8s_openapi::api::apps::v1::Deployment;
@@ -284,6 +285,24 @@ async fn settings_reach_running_pods_and_ignored_fields_warn() {
         assert!(warnings(&cluster, "IgnoredField").contains(field), "{field}");
     }
     assert_eq!(claim_state(&cluster, "b2"), "Unclaimed");
+    operator.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_pool_keeps_its_own_rate_limits_when_the_cluster_changes() {
+    let pools = ["node1 stripe a1", "node2 stripe a2"];
+    let (cluster, operator) = running(&pools).await;
+    let config = "[{name: RebuildMiBPerSecond, value: 8}, {name: PoolPriorityClassName, value: own}]";
+    let edit = |pool: &mut CStorPool| _ = pool.annotations_mut().insert(labels::CONFIG.into(), config.into());
+    cluster.sim.edit("", &cluster.pool_on("node1"), edit).unwrap();
+    settle().await;
+    let mut spec = spec(&pools);
+    spec["priorityClassName"] = json!("low");
+    apply_named(&cluster, NAME, spec);
+    for node in ["node1", "node2"] {
+        cluster.until("the pod is updated", |c| pod(c, node)["priorityClassName"] == "low").await;
+        assert_eq!(pod(&cluster, node).to_string().contains(r#""--rebuild-rate","8Mi""#), node == "node1");
+    }
     operator.stop().await;
 }
 

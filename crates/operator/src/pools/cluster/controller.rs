@@ -118,11 +118,10 @@ async fn sync_settings(layout: &Layout, pools: &[Arc<CStorPool>], context: &Cont
     for pool in pools {
         let Some(wanted) = layout.pools.iter().find(|wanted| wanted.describes(pool)) else { continue };
         let limit = wanted.spec.ro_threshold_limit;
-        if pool.annotations().get(labels::CONFIG) != Some(&wanted.config)
-            || pool.spec.pool_spec.ro_threshold_limit != limit
-        {
+        let config = translate::with_rates_of(pool, &wanted.config);
+        if pool.annotations().get(labels::CONFIG) != Some(&config) || pool.spec.pool_spec.ro_threshold_limit != limit {
             let patch = json!({
-                "metadata": { "annotations": { labels::CONFIG: wanted.config } },
+                "metadata": { "annotations": { labels::CONFIG: config } },
                 "spec": { "poolSpec": { "roThresholdLimit": limit } },
             });
             api::merge(&all, &pool.name_any(), &patch).await?;

@@ -4,16 +4,17 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use ballast_api::k8s::claim::{BlockDeviceList, StoragePoolClaimSpec};
+use ballast_api::k8s::config::Config;
 use ballast_api::k8s::pool::PoolSpec;
 use ballast_api::k8s::pool_cluster::{ClusterPool, PoolPod, RaidGroup};
 use ballast_api::k8s::{CStorPool, CStorPoolCluster, StoragePoolClaim, labels};
 use k8s_openapi::api::core::v1::Node;
 use kube::ResourceExt as _;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use crate::objects::text_map;
 use crate::pools::layout::{self, EditError, Layout, PoolLayout};
-use crate::pools::objects::PRIORITY_CLASS;
+use crate::pools::objects::{PRIORITY_CLASS, RATES};
 
 /// Pool names add up to 8 characters and are used as Service names, which allow 63.
 pub(super) const MAX_NAME: usize = 55;
@@ -122,6 +123,16 @@ fn pod_config(own: &PoolPod, defaults: &PoolPod) -> String {
         { "name": PRIORITY_CLASS, "value": priority },
     ])
     .to_string()
+}
+
+/// Adds the pool's own rate limits to the result of [`pod_config`]. A CStorPoolCluster has no fields for them.
+pub(super) fn with_rates_of(pool: &CStorPool, pod_config: &str) -> String {
+    let own = pool.annotations().get(labels::CONFIG).and_then(|text| Config::parse(text).ok()).unwrap_or_default();
+    let rates = RATES.into_iter().filter_map(|(_, name, _)| Some(json!({ "name": name, "value": own.text(name)? })));
+    match serde_json::from_str::<Vec<Value>>(pod_config) {
+        Ok(settings) => settings.into_iter().chain(rates).collect::<Value>().to_string(),
+        Err(_) => pod_config.to_owned(),
+    }
 }
 
 /// A cluster-scoped object cannot have a namespaced owner, so a label records the ownership.
