@@ -20,6 +20,9 @@ claims() {
 }
 # By a watch: asking again and again would be a load of its own.
 all_are_bound() { kubectl wait --for='jsonpath={.status.phase}=Bound' pvc --all --timeout="${BOUND_WITHIN}s"; }
+# The timeout above does not include sending the claims, so each round's whole time is checked at the end.
+seconds_to_bind=()
+note_binding_time() { seconds_to_bind+=($((($(date +%s%N) - begun) / 1000000000))); }
 volumes_are_healthy() {
   kubectl -n "$SPACE" get cstorvolumes -o json | jq -e --argjson count "$CLAIMS" \
     '[.items[].status.phase] | length == $count and all(. == "Healthy")' >/dev/null ||
@@ -83,7 +86,8 @@ cpu_note "$SCRATCH/cpu0"
 begun=$(date +%s%N)
 kubectl apply -f "$SCRATCH/claims.yaml" >/dev/null
 echo "$CLAIMS claims were accepted after $(since "$begun") s"
-check "all are bound within $BOUND_WITHIN s" all_are_bound
+check "all are bound" all_are_bound
+note_binding_time
 echo "$CLAIMS claims of $CLAIM_REPLICAS replicas were bound $(since "$begun") s after the first was sent. Of this:"
 cpu_note "$SCRATCH/cpu1"
 where_the_time_went
@@ -120,8 +124,10 @@ echo "nothing was left $(since "$begun") s after the first was deleted"
 eventually 60 "the pools are empty" pools_are_empty
 eventually 30 "and as many bytes are allocated as before" pools_allocate_only "$before"
 # The same pools once more: their metadata shrank and grows again.
+begun=$(date +%s%N)
 kubectl apply -f "$SCRATCH/claims.yaml" >/dev/null
-check "a second time all are bound within $BOUND_WITHIN s" all_are_bound
+check "a second time all are bound" all_are_bound
+note_binding_time
 check "all claims are deleted" kubectl delete -f "$SCRATCH/claims.yaml" --wait=false
 eventually 300 "nothing is left of the volumes" nothing_is_left_of_volumes
 eventually 60 "the pools are empty" pools_are_empty
@@ -130,3 +136,6 @@ check "no part of Ballast was restarted" nothing_was_restarted
 check "class and pools go" kubectl delete storageclass/hundred storagepoolclaim/hundred --wait --timeout=120s
 eventually 90 "their devices are wiped and free" devices_are_free
 check "uninstall" uninstall_ballast
+for seconds in "${seconds_to_bind[@]}"; do
+  check "binding took $seconds s of at most $BOUND_WITHIN" test "$seconds" -le "$BOUND_WITHIN"
+done
