@@ -25,14 +25,13 @@ for name in "$@"; do
   if [ "$name" = fresh ]; then
     first=${SIM_FIRST:-$((1000000 + SRANDOM % 1000000000))}
     echo "SIM_FIRST=$first"
-    SIM_FIRST=$first SIM_SEEDS=${SIM_SEEDS:-2000} cargo test -p ballast-sim no_seed_has_a_violation
-    SIM_FIRST=$first SIM_SEEDS=$((${SIM_SEEDS:-2000} / 5)) cargo test -p ballast-sim rewinds_match
-    SIM_FIRST=$first SIM_SEEDS=$((${SIM_SEEDS:-2000} / 5)) cargo test -p ballast-sim the_last_good_copy
+    SIM_FIRST=$first SIM_SEEDS=${SIM_SEEDS:-2000} cargo test --profile soak -p ballast-sim no_seed_has_a_violation
+    SIM_FIRST=$first SIM_SEEDS=$((${SIM_SEEDS:-2000} / 5)) cargo test --profile soak -p ballast-sim rewinds_match
+    SIM_FIRST=$first SIM_SEEDS=$((${SIM_SEEDS:-2000} / 5)) cargo test --profile soak -p ballast-sim the_last_good_copy
   elif [ "$name" = simulation ]; then
-    SIM_SEEDS=${SIM_SEEDS:-10000} cargo test -p ballast-sim
+    SIM_SEEDS=${SIM_SEEDS:-10000} cargo test --profile soak -p ballast-sim
   elif [ "$name" = seeds ]; then
-    # The dev profile, for its overflow checks and debug assertions.
-    cargo test -p ballast-pool -p ballast-replica -p ballast-client -p ballast-target --no-fail-fast -- --show-output
+    cargo test --profile soak -p ballast-pool -p ballast-replica -p ballast-client -p ballast-target --no-fail-fast -- --show-output
   else
     cargo build --release -p ballast
     cargo test --release -p ballast-tests --test "$name"
