@@ -54,7 +54,7 @@ impl Meter {
         let copied = cluster.scratch().join(COPY_COUNTER);
         fs::write(&copied, [0; 8])?;
         let mut up = cluster.up_command()?;
-        up.env("LD_PRELOAD", tools::own_library("copycount")?).env("COPYCOUNT_FILE", copied);
+        up.env("LD_PRELOAD", tools::library_for_ballast("copycount")?).env("COPYCOUNT_FILE", copied);
         up.env("BALLAST_WORKER_THREADS", "1");
         cluster.spawn_command(up)?;
         cluster.wait_whole(WAIT_TIMEOUT)?;

@@ -127,7 +127,7 @@ impl Lan {
             command.arg("--device").arg(self.cluster.data_dir().join(format!("pools/pool-{host}")));
             command.arg("--peers").arg(self.file("peers.json"));
             command
-                .env("LD_PRELOAD", tools::own_library("slowflush")?)
+                .env("LD_PRELOAD", tools::library_for_ballast("slowflush")?)
                 .env("SLOW_FLUSH", self.file(&format!("slow-{host}")));
         }
         let log = File::options().create(true).append(true).open(self.file(&format!("host-{host}.log")))?;

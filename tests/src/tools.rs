@@ -138,6 +138,16 @@ pub fn own_library(name: &str) -> Result<PathBuf> {
     compile(&format!("{name}.so"), &[&format!("{name}.c")], &[], &["-shared", "-fPIC"])
 }
 
+/// Like [`own_library`], for the `ballast` binary. A static binary would silently run without the library.
+pub fn library_for_ballast(name: &str) -> Result<PathBuf> {
+    let binary = ballast()?;
+    let libraries = process::run_any(Command::new("ldd").arg(&binary), process::WAIT_TIMEOUT)?.stdout;
+    if !String::from_utf8_lossy(&libraries).contains("libc.so") {
+        bail!("{} is linked statically, so it cannot load {name}. Use a binary from `cargo build`.", binary.display());
+    }
+    own_library(name)
+}
+
 fn compile(name: &str, sources: &[&str], headers: &[&str], flags: &[&str]) -> Result<PathBuf> {
     let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("tools");
     let out = target_dir()?.join("tools").join(name);

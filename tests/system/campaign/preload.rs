@@ -7,7 +7,7 @@ use ballast_tests::tools;
 
 /// Keeps the libraries that the command already loads.
 pub(crate) fn preload<'a>(command: &'a mut Command, library: &str) -> Result<&'a mut Command> {
-    let mut libraries = tools::own_library(library)?.into_os_string();
+    let mut libraries = tools::library_for_ballast(library)?.into_os_string();
     if let Some((_, Some(others))) = command.get_envs().find(|(name, _)| *name == "LD_PRELOAD") {
         libraries.push(":");
         libraries.push(others);
