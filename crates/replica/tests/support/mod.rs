@@ -195,21 +195,42 @@ impl Group {
         data: Bytes,
     ) -> ReplicaStatus {
         let [first, second] = [1, 2].map(|n| (leader + n) % 3);
-        self.nodes[first].stop().await;
-        // Closing the whole pool can outlast the leader's lease, and the write would then be refused.
-        self.nodes[second].members.upgrade().unwrap().stop().await;
-        let before = self.status(leader).await.unwrap();
-        client.send(client.write_op(1, data));
-        let sent = std::time::Instant::now();
-        while self.status(leader).await.unwrap().last_index == before.last_index {
-            assert!(sent.elapsed() < Duration::from_secs(60), "the write was not appended; before it: {before:?}");
-            tokio::time::sleep(Duration::from_millis(10)).await;
+        for _ in 0..10 {
+            self.nodes[first].stop().await;
+            // Closing the whole pool can outlast the leader's lease, and the write would then be refused.
+            self.nodes[second].members.upgrade().unwrap().stop().await;
+            let before = self.status(leader).await.unwrap();
+            client.send(client.write_op(1, data.clone()));
+            let is_appended = self.await_append(leader, before.last_index, &mut client).await;
+            self.nodes[second].stop().await;
+            if is_appended {
+                drop(client);
+                self.nodes[leader].stop().await;
+                return before;
+            }
+            // On a busy machine, the lease can expire all the same.
+            for n in [first, second] {
+                self.nodes[n].start().await;
+            }
+            self.set_peers().await;
+            self.make_leader(leader).await;
+            client = self.open(TargetId::random(), true).await.1;
         }
-        drop(client);
-        for n in [second, leader] {
-            self.nodes[n].stop().await;
-        }
-        before
+        panic!("the leader refused every write");
+    }
+
+    /// Waits until the log on pool number `n` grows beyond `last_index`. Returns false if `client` is refused first.
+    async fn await_append(&self, n: usize, last_index: u64, client: &mut Client) -> bool {
+        let wait = async {
+            loop {
+                let has_response = tokio::time::timeout(Duration::from_millis(10), client.receive()).await.is_ok();
+                let is_appended = self.status(n).await.unwrap().last_index > last_index;
+                if is_appended || has_response {
+                    return is_appended;
+                }
+            }
+        };
+        tokio::time::timeout(Duration::from_secs(60), wait).await.expect("the write to be appended or refused")
     }
 
     /// Starts a node that has seen later batches of the `reverted` nodes, so that they find their disks reverted.

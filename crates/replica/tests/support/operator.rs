@@ -6,7 +6,8 @@ use std::time::Duration;
 use ballast_api::control::pool_control_client::PoolControlClient;
 use ballast_api::control::snapshot_request::Action;
 use ballast_api::control::{
-    AddLearnerRequest, ChangeVotersRequest, Empty, RemoveLearnerRequest, ReplicaStatus, SnapshotRequest, VolumeRef,
+    AddLearnerRequest, ChangeVotersRequest, Empty, RemoveLearnerRequest, ReplicaStatus, SnapshotRequest,
+    TransferLeadershipRequest, VolumeRef,
 };
 use ballast_api::{PoolId, SnapshotId};
 use tonic::transport::Channel;
@@ -36,6 +37,23 @@ impl Group {
             }
         };
         tokio::time::timeout(TIMEOUT, find).await.expect("a leader")
+    }
+
+    /// Transfers leadership to the replica on pool number `n`.
+    pub async fn make_leader(&self, n: usize) {
+        let replica = self.status(n).await.unwrap().replica;
+        let request = TransferLeadershipRequest { volume: self.volume.to_bytes(), replica, ..Default::default() };
+        let transfer = async {
+            loop {
+                let (leader, _) = self.leader().await;
+                if leader == n {
+                    return;
+                }
+                _ = self.nodes[leader].control().await.transfer_leadership(request.clone()).await;
+                tokio::time::sleep(Duration::from_millis(50)).await;
+            }
+        };
+        tokio::time::timeout(TIMEOUT, transfer).await.expect("a transfer of leadership");
     }
 
     /// Creates, deletes or rolls back to a snapshot, on the current leader.
