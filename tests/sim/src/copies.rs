@@ -7,6 +7,7 @@ use ballast_api::ReplicaRole;
 use ballast_replica::planted::Safeguard;
 
 use crate::client::{self, Client};
+use crate::node::Process;
 use crate::volume::MAIN;
 use crate::world::{Layout, World};
 use crate::{admin, damage, drills, verify};
@@ -70,6 +71,10 @@ fn rot_all_copies_but_one(world: &mut World) {
     let destroyed = world.random.percent(25).then(|| world.random.pick(&survivors).0);
     world.destroyed.extend(destroyed);
     for node in holders {
+        // A pool maps a copy right after verifying it. Here that can take longer than an audit, so rot in an
+        // unmapped copy would in effect arrive after the audit, which nothing can guard against.
+        let moved = world.nodes[node].process.as_mut().map_or(0, Process::finish_relocation);
+        tracing::info!(node, moved, "blocks rot");
         let rotten = survivors.iter().filter(|(_, survivor)| *survivor != node).map(|(lba, _)| *lba);
         damage::spoil_addresses(world, node, &Vec::from_iter(rotten.chain(destroyed)));
     }

@@ -195,8 +195,9 @@ fn the_last_good_copy_survives() -> TestResult {
     let (first, count) = (number("SIM_FIRST").unwrap_or(0), number("SIM_SEEDS").unwrap_or(6 * copies::SCENARIOS));
     runner::allow(std::time::Duration::from_secs(2 * count));
     let (mut failed, mut healed) = (0, 0);
-    // In the extra seed, a former member returns with the last good copy after the others' next checkpoint.
-    for seed in (first..first + count).chain([7_100_289]) {
+    // In the first extra seed, a former member returns with the last good copy after the others' next checkpoint.
+    // In the second, blocks rot during a relocation.
+    for seed in (first..first + count).chain([7_100_289, 226_587_993]) {
         match summary(child(seed, None)?.env(COPIES, "1")) {
             Ok(summary) if seed % copies::SCENARIOS == copies::REVERTED_UNDER_A_TARGET => {
                 healed += u64::from(summary.contains("forked: false"));

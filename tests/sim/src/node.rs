@@ -74,6 +74,13 @@ fn relocate(pool: &Pool, relocation: &mut Option<Relocation>, millis: u64, rando
     }
 }
 
+impl Process {
+    /// Maps the copies of a relocation in flight. Returns their number.
+    pub(crate) fn finish_relocation(&mut self) -> u64 {
+        self.relocation.take().and_then(|started| started.finish().ok()).unwrap_or(0)
+    }
+}
+
 impl Node {
     pub(crate) fn new(cache: u64) -> Self {
         let disks = SimDisks::new(&[48 << 20]);
