@@ -54,7 +54,7 @@ pub(crate) fn run(seed: u64) -> String {
     world.recover();
     let lost = verify::compare_replicas(&mut world);
     verify::delete_everything(&mut world);
-    format!("forked: false, lost: {lost}")
+    format!("forked: false, lost: {lost}, relocating: {}", world.rotted_while_relocating)
 }
 
 /// Stops the load, and waits until every replica has all writes durably.
@@ -74,7 +74,7 @@ fn rot_all_copies_but_one(world: &mut World) {
         // A pool maps a copy right after verifying it. Here that can take longer than an audit, so rot in an
         // unmapped copy would in effect arrive after the audit, which nothing can guard against.
         let moved = world.nodes[node].process.as_mut().map_or(0, Process::finish_relocation);
-        tracing::info!(node, moved, "blocks rot");
+        world.rotted_while_relocating |= moved > 0;
         let rotten = survivors.iter().filter(|(_, survivor)| *survivor != node).map(|(lba, _)| *lba);
         damage::spoil_addresses(world, node, &Vec::from_iter(rotten.chain(destroyed)));
     }

@@ -41,7 +41,10 @@ pub(crate) fn inject(world: &mut World) {
         (12, Some(process)) => process.host.percent = 90 + world.random.below(21),
         (13, _) => world.nodes[node].stalled_until = until,
         (14, _) => world.nodes[node].batch_millis = 100 + world.random.below(1500),
-        (15, _) => world.nodes[node].is_full = true,
+        (15, _) => {
+            world.nodes[node].is_full = true;
+            world.had_full_pool = true;
+        }
         (16, _) => world.clients[world.random.index(hosts - nodes)].host.paused_until = until + 8000,
         (17 | 18, _) if world.workload.expects_rot => world.nodes[node].has_read_errors = true,
         (19, _) => world.nodes.iter_mut().for_each(|node| node.batch_millis = 500 + world.random.below(2000)),

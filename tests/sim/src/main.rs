@@ -95,6 +95,7 @@ fn main() -> ExitCode {
         (None, _) => runner::main(&[
             ("no_seed_has_a_violation", no_seed_has_a_violation),
             ("rewinds_match_the_recorded_history", rewinds_match_the_recorded_history),
+            ("points_that_a_full_pool_deleted_go_on_all_replicas", points_that_a_full_pool_deleted_go_on_all_replicas),
             ("a_seed_replays_exactly", a_seed_replays_exactly),
             ("a_stream_that_outlives_a_purge_ends", a_stream_that_outlives_a_purge_ends),
             ("a_damaged_uncommitted_entry_does_not_block_writes", a_damaged_uncommitted_entry_does_not_block_writes),
@@ -195,9 +196,13 @@ fn the_last_good_copy_survives() -> TestResult {
     let (first, count) = (number("SIM_FIRST").unwrap_or(0), number("SIM_SEEDS").unwrap_or(6 * copies::SCENARIOS));
     runner::allow(std::time::Duration::from_secs(2 * count));
     let (mut failed, mut healed) = (0, 0);
-    // In the first extra seed, a former member returns with the last good copy after the others' next checkpoint.
-    // In the second, blocks rot during a relocation.
-    for seed in (first..first + count).chain([7_100_289, 226_587_993]) {
+    let relocating = summary(child(226_587_993, None)?.env(COPIES, "1"))?;
+    ensure!(
+        relocating.contains("relocating: true"),
+        "the seed's blocks no longer rot during a relocation; pin another"
+    );
+    // In the extra seed, a former member returns with the last good copy after the others' next checkpoint.
+    for seed in (first..first + count).chain([7_100_289]) {
         match summary(child(seed, None)?.env(COPIES, "1")) {
             Ok(summary) if seed % copies::SCENARIOS == copies::REVERTED_UNDER_A_TARGET => {
                 healed += u64::from(summary.contains("forked: false"));
@@ -289,6 +294,9 @@ fn rewinds_match_the_recorded_history() -> TestResult {
             match child(seed, None).and_then(|mut child| summary(child.env(REWIND, "1"))) {
                 Ok(summary) => {
                     seconds.fetch_add(field(&summary, "seconds").unwrap_or(0), Ordering::Relaxed);
+                    if summary.contains("aligned: true") {
+                        println!("{REWIND}=1 SIM_SEED={seed} ended with unequal points, which were aligned");
+                    }
                     pins.fetch_add(field(&summary, "pins").unwrap_or(0), Ordering::Relaxed);
                     rebuilt.fetch_add(summary.contains("rebuilt: true").into(), Ordering::Relaxed)
                 }
@@ -307,6 +315,13 @@ fn rewinds_match_the_recorded_history() -> TestResult {
     ensure!(failed.into_inner() == 0, "there were violations");
     ensure!(rebuilt.into_inner() >= count / 10, "too few seeds had a rebuild");
     ensure!(seconds.into_inner() >= 10 * count && pins.into_inner() >= count / 2, "too little was compared");
+    Ok(Outcome::Passed)
+}
+
+/// The leader's pool deletes them, and the window is turned off before the leader's next comparison.
+fn points_that_a_full_pool_deleted_go_on_all_replicas() -> TestResult {
+    let summary = summary(child(226_588_829, None)?.env(REWIND, "1"))?;
+    ensure!(summary.contains("aligned: true"), "the seed no longer ends with unequal points; pin another");
     Ok(Outcome::Passed)
 }
 

@@ -9,9 +9,14 @@ use ballast_api::{SnapshotId, VolumeId};
 use ballast_replica::simulated_rewind::seconds_of;
 use tonic::Request;
 
+use crate::client::Client;
 use crate::controller::leader;
+use crate::verify;
 use crate::volume::MAIN;
 use crate::world::World;
+
+/// Leaders compare their points with their members' every 64 s.
+const ALIGN_MILLIS: u64 = 70_000;
 
 /// The snapshots of past seconds that were acknowledged, with their volume and second.
 static PINNED: Mutex<Vec<(VolumeId, SnapshotId, u64)>> = Mutex::new(Vec::new());
@@ -124,4 +129,25 @@ pub(crate) fn end(world: &mut World) {
         }
     }
     world.expect(1, "the history was not deleted", |_| false);
+}
+
+/// A full pool may have deleted points outside the log. The leader's next comparison must then delete them on the
+/// other replicas. Returns whether any were left to delete.
+pub(crate) fn await_alignment(world: &mut World) -> bool {
+    let is_aligned = |world: &World| {
+        world.volumes.iter().all(|volume| {
+            verify::replicas(world, volume).windows(2).all(|pair| pair[0].snapshots() == pair[1].snapshots())
+        })
+    };
+    if !world.had_full_pool {
+        return false;
+    }
+    world.clients.iter().for_each(Client::stop);
+    verify::converge(world);
+    let was_aligned = is_aligned(world);
+    if !was_aligned {
+        check(world);
+        world.expect(ALIGN_MILLIS, "wrong data: the points were not aligned", is_aligned);
+    }
+    !was_aligned
 }

@@ -82,6 +82,7 @@ pub(crate) fn run(seed: u64, rewinds: bool) -> String {
     if rewinds {
         rewind::end(&mut world);
     }
+    let aligned = rewinds && rewind::await_alignment(&mut world);
     let lost = verify::compare_replicas(&mut world);
     let (pins, seconds) = (rewind::check_pins(&world), COMPARED.load(Ordering::Relaxed));
     let mut hash = DefaultHasher::new();
@@ -95,7 +96,7 @@ pub(crate) fn run(seed: u64, rewinds: bool) -> String {
     rare.extend(met_dropped_leader.then(|| format!("{DroppedLeader:?}")));
     format!(
         "{now} ms, writes: {writes}, rebuilt: {rebuilt}, moved: {moved}, lost: {lost}, pause: {pause}, \
-         seconds: {seconds}, pins: {pins}, rare: {rare:?}, history: {:x}",
+         seconds: {seconds}, pins: {pins}, aligned: {aligned}, rare: {rare:?}, history: {:x}",
         hash.finish()
     )
 }

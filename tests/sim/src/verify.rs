@@ -19,7 +19,7 @@ const CONVERGE_MILLIS: u64 = 90_000;
 /// Allows for one retry of a repair.
 const REPAIR_MILLIS: u64 = 30_000;
 
-fn replicas(world: &World, volume: &Volume) -> Vec<Replica> {
+pub(crate) fn replicas(world: &World, volume: &Volume) -> Vec<Replica> {
     world.holders(volume.id).into_iter().filter_map(|node| world.nodes[node].store(volume.id)).collect()
 }
 

@@ -36,6 +36,8 @@ pub(crate) struct World {
     /// The addresses at which a fault has damaged what may have been a version's only copy. No other block may be lost.
     pub destroyed: BTreeSet<u64>,
     pub has_rebuilt: bool,
+    pub had_full_pool: bool,
+    pub rotted_while_relocating: bool,
     /// The histories record when each second begins.
     pub has_wall_clock: bool,
     pub workload: Workload,
@@ -88,6 +90,8 @@ impl World {
             bad_disk,
             destroyed: BTreeSet::new(),
             has_rebuilt: false,
+            had_full_pool: false,
+            rotted_while_relocating: false,
             has_wall_clock: false,
             workload,
             grace,
