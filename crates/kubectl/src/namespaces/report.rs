@@ -80,7 +80,10 @@ impl Report {
         } else if !self.problems.is_empty() {
             Some(String::from("not everything can be restored; see the problems above"))
         } else if all == 0 {
-            Some(String::from("nothing to restore: the location has no backups of PVCs"))
+            Some(String::from(
+                "nothing to restore: the location's status lists no backups of PVCs, but it can be up to 11 minutes \
+                 old; name the namespaces, or try again later",
+            ))
         } else if self.count(State::Skipped) == all {
             Some(String::from("nothing to restore: all PVCs exist already"))
         } else {

@@ -226,6 +226,15 @@ async fn a_slow_listing_is_awaited_and_a_namespace_that_is_listed_late_is_report
 }
 
 #[tokio::test(start_paused = true)]
+async fn an_old_status_without_backups_is_not_reported_as_an_empty_location() {
+    let site = Site::new(group(1)).await;
+    let status = json!({"status": {"backedUpNamespaces": []}});
+    site.cluster.put(BALLAST, "VolumeBackupLocation", "storage/s3", status).await;
+    assert_has(&site.failure("--all --dry-run").await, &["11 minutes old", "name the namespaces"]);
+    assert_eq!(site.run("shop --dry-run").await.failure, None);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_namespace_flag_that_would_be_ignored_is_refused() {
     let site = Site::new(group(1)).await;
     for selection in ["--all", "shop"] {
