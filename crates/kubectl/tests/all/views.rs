@@ -63,7 +63,7 @@ async fn a_pool_stops_and_its_replica_is_rebuilt() {
     cluster
         .put("v1", "Node", "node3", json!({"status": {"conditions": [{"type": "Ready", "status": "Unknown"}]}}))
         .await;
-    assert_has(&cluster.words("describe pool fast-3").await, &["Bring node node3 back"]);
+    assert_has(&cluster.words("describe pool fast-3").await, &["Bring node node3 back", "lost for good"]);
 
     cluster.set_phase("CStorPool", "fast-3", "Healthy", "").await;
     let progress = "rebuilding, 25%, 768 MiB and about 180 s left";

@@ -46,7 +46,10 @@ pub(super) fn pool(pool: &Pool, host: Host<'_>, causes: &[Cause], namespace: &st
              {name} {}=true --overwrite` and `kubectl delete csp {name}`.",
             labels::FORCE_DELETE
         ),
-        (_, Host::NotReady(node)) => format!("Bring node {node} back. See `kubectl describe node {node}`."),
+        (_, Host::NotReady(node)) => format!(
+            "Bring node {node} back. See `kubectl describe node {node}`. If it is lost for good, replace the pool: \
+             see \"A pool's node is gone\" in docs/runbook.md."
+        ),
         (State::Degraded | State::Rebuilding, _) => format!("Check its devices, and replace a failed one. See {logs}."),
         _ if causes.contains(&Cause::PodRefused) => format!(
             "Change the quota or policy that refuses its pod, or the pool's resources. Kubernetes retries at \
