@@ -553,6 +553,10 @@ pub struct StreamSender {
     seq: u64,
 }
 
+// Version 0.1.0 had these traits automatically, so callers may rely on them.
+impl std::panic::UnwindSafe for StreamSender {}
+impl std::panic::RefUnwindSafe for StreamSender {}
+
 impl StreamSender {
     /// Sends the next append.
     pub async fn send(&mut self, append: ballast_api::replica::Append) -> Result<(), LinkError> {
