@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # The long runs, in seven parts:
 #   fresh          2,000 simulator seeds from a random start, 400 more with a rewind window, and 400 of lost copies
-#   simulation     10,000 seeds of the replication simulator
+#   simulation     all simulator tests, with seeds 0 to 9,999 in each of those three kinds
 #   seeds          the model, crash, corruption and fuzz tests with many more cases than tests/run.sh uses
 #   file_systems   ext4 and xfs on volumes whose target and pools are killed, for half an hour
 #   database       the same with MariaDB
