@@ -161,6 +161,15 @@ fn summary(child: &mut Command) -> Result<String> {
     Ok(text)
 }
 
+/// Calls `check` once for each seed, on as many threads as there are cores.
+fn on_all_cores(seeds: impl Iterator<Item = u64> + Send, check: impl Fn(u64) + Sync) -> Result<()> {
+    let seeds = Mutex::new(seeds);
+    let work = || std::iter::from_fn(|| seeds.lock().unwrap().next()).for_each(&check);
+    let threads = std::thread::available_parallelism()?.get();
+    std::thread::scope(|scope| (0..threads).for_each(|_| drop(scope.spawn(work))));
+    Ok(())
+}
+
 /// A change to the scenario gives a seed another run. `no_seed_has_a_violation` prints the seeds that reach each path.
 fn reaches(seed: u64, path: impl std::fmt::Debug) -> TestResult {
     ensure!(run(seed, None)?.contains(&format!("{path:?}")), "seed {seed} no longer reaches {path:?}; pin another");
@@ -195,25 +204,26 @@ fn a_leader_whose_object_was_dropped_is_kept_or_replaced() -> TestResult {
 fn the_last_good_copy_survives() -> TestResult {
     let (first, count) = (number("SIM_FIRST").unwrap_or(0), number("SIM_SEEDS").unwrap_or(6 * copies::SCENARIOS));
     runner::allow(std::time::Duration::from_secs(2 * count));
-    let (mut failed, mut healed) = (0, 0);
+    let [failed, healed] = [0, 0].map(AtomicU64::new);
     let relocating = summary(child(226_587_993, None)?.env(COPIES, "1"))?;
     ensure!(
         relocating.contains("relocating: true"),
         "the seed's blocks no longer rot during a relocation; pin another"
     );
     // In the extra seed, a former member returns with the last good copy after the others' next checkpoint.
-    for seed in (first..first + count).chain([7_100_289]) {
-        match summary(child(seed, None)?.env(COPIES, "1")) {
+    on_all_cores((first..first + count).chain([7_100_289]), |seed| {
+        match child(seed, None).and_then(|mut child| summary(child.env(COPIES, "1"))) {
             Ok(summary) if seed % copies::SCENARIOS == copies::REVERTED_UNDER_A_TARGET => {
-                healed += u64::from(summary.contains("forked: false"));
+                healed.fetch_add(summary.contains("forked: false").into(), Ordering::Relaxed);
             }
             Ok(_) => {}
             Err(error) => {
                 println!("{COPIES}=1 SIM_SEED={seed}: {error:#}");
-                failed += 1;
+                failed.fetch_add(1, Ordering::Relaxed);
             }
         }
-    }
+    })?;
+    let (failed, healed) = (failed.into_inner(), healed.into_inner());
     println!("seeds: {count}, reverted majorities that healed: {healed}, with a violation: {failed}");
     ensure!(failed == 0, "there were violations");
     ensure!(2 * healed >= count / copies::SCENARIOS, "too few reverted majorities waited for the intact replica");
@@ -237,32 +247,26 @@ fn no_seed_has_a_violation() -> TestResult {
     let (first, count) = (number("SIM_FIRST").unwrap_or(0), number("SIM_SEEDS").unwrap_or(100));
     runner::allow(std::time::Duration::from_secs(2 * count));
     tools::own_library("seededrandom")?;
-    let ([next, failed, rebuilt, lost], started) = ([first, 0, 0, 0].map(AtomicU64::new), Instant::now());
+    let ([failed, rebuilt, lost], started) = ([0, 0, 0].map(AtomicU64::new), Instant::now());
     let (pauses, moved) = (Mutex::new(Vec::new()), AtomicU64::new(0));
-    let work = || {
-        for seed in
-            std::iter::repeat_with(|| next.fetch_add(1, Ordering::Relaxed)).take_while(|seed| *seed < first + count)
-        {
-            match run(seed, None) {
-                Ok(summary) => {
-                    if !summary.contains("rare: []") {
-                        print!("SIM_SEED={seed} took a rare path: {summary}");
-                    }
-                    let pause = field(&summary, "pause");
-                    pauses.lock().unwrap().extend(pause.filter(|millis| *millis > 0).map(|millis| (millis, seed)));
-                    moved.fetch_add(summary.contains("moved: true").into(), Ordering::Relaxed);
-                    lost.fetch_add(summary.contains("lost: true").into(), Ordering::Relaxed);
-                    rebuilt.fetch_add(summary.contains("rebuilt: true").into(), Ordering::Relaxed)
+    on_all_cores(first..first + count, |seed| {
+        match run(seed, None) {
+            Ok(summary) => {
+                if !summary.contains("rare: []") {
+                    print!("SIM_SEED={seed} took a rare path: {summary}");
                 }
-                Err(error) => {
-                    println!("SIM_SEED={seed}: {error:#}");
-                    failed.fetch_add(1, Ordering::Relaxed)
-                }
-            };
-        }
-    };
-    let threads = std::thread::available_parallelism()?.get();
-    std::thread::scope(|scope| (0..threads).for_each(|_| drop(scope.spawn(work))));
+                let pause = field(&summary, "pause");
+                pauses.lock().unwrap().extend(pause.filter(|millis| *millis > 0).map(|millis| (millis, seed)));
+                moved.fetch_add(summary.contains("moved: true").into(), Ordering::Relaxed);
+                lost.fetch_add(summary.contains("lost: true").into(), Ordering::Relaxed);
+                rebuilt.fetch_add(summary.contains("rebuilt: true").into(), Ordering::Relaxed)
+            }
+            Err(error) => {
+                println!("SIM_SEED={seed}: {error:#}");
+                failed.fetch_add(1, Ordering::Relaxed)
+            }
+        };
+    })?;
     let (rate, mut pauses) = (count as f64 / started.elapsed().as_secs_f64(), pauses.into_inner()?);
     println!(
         "seeds: {count}, per second: {rate:.1}, with a rebuild: {rebuilt:?}, with a relocation: {moved:?}, with a lost block: {lost:?}, with a violation: {failed:?}"
@@ -287,28 +291,23 @@ fn rewinds_match_the_recorded_history() -> TestResult {
     let (first, count) = (number("SIM_FIRST").unwrap_or(0), number("SIM_SEEDS").unwrap_or(30));
     runner::allow(std::time::Duration::from_secs(5 * count));
     tools::own_library("seededrandom")?;
-    let [next, failed, rebuilt, seconds, pins] = [first, 0, 0, 0, 0].map(AtomicU64::new);
-    let work = || {
-        let seeds = std::iter::repeat_with(|| next.fetch_add(1, Ordering::Relaxed));
-        for seed in seeds.take_while(|seed| *seed < first + count) {
-            match child(seed, None).and_then(|mut child| summary(child.env(REWIND, "1"))) {
-                Ok(summary) => {
-                    seconds.fetch_add(field(&summary, "seconds").unwrap_or(0), Ordering::Relaxed);
-                    if summary.contains("aligned: true") {
-                        println!("{REWIND}=1 SIM_SEED={seed} ended with unequal points, which were aligned");
-                    }
-                    pins.fetch_add(field(&summary, "pins").unwrap_or(0), Ordering::Relaxed);
-                    rebuilt.fetch_add(summary.contains("rebuilt: true").into(), Ordering::Relaxed)
+    let [failed, rebuilt, seconds, pins] = [0, 0, 0, 0].map(AtomicU64::new);
+    on_all_cores(first..first + count, |seed| {
+        match child(seed, None).and_then(|mut child| summary(child.env(REWIND, "1"))) {
+            Ok(summary) => {
+                seconds.fetch_add(field(&summary, "seconds").unwrap_or(0), Ordering::Relaxed);
+                if summary.contains("aligned: true") {
+                    println!("{REWIND}=1 SIM_SEED={seed} ended with unequal points, which were aligned");
                 }
-                Err(error) => {
-                    println!("{REWIND}=1 SIM_SEED={seed}: {error:#}");
-                    failed.fetch_add(1, Ordering::Relaxed)
-                }
-            };
-        }
-    };
-    let threads = std::thread::available_parallelism()?.get();
-    std::thread::scope(|scope| (0..threads).for_each(|_| drop(scope.spawn(work))));
+                pins.fetch_add(field(&summary, "pins").unwrap_or(0), Ordering::Relaxed);
+                rebuilt.fetch_add(summary.contains("rebuilt: true").into(), Ordering::Relaxed)
+            }
+            Err(error) => {
+                println!("{REWIND}=1 SIM_SEED={seed}: {error:#}");
+                failed.fetch_add(1, Ordering::Relaxed)
+            }
+        };
+    })?;
     println!(
         "seeds: {count}, with a rebuild: {rebuilt:?}, seconds compared: {seconds:?}, pinned: {pins:?}, with a violation: {failed:?}"
     );
