@@ -210,6 +210,9 @@ fn the_last_good_copy_survives() -> TestResult {
         relocating.contains("relocating: true"),
         "the seed's blocks no longer rot during a relocation; pin another"
     );
+    // The former member's last entry has a rotten block, and the last good copy of another.
+    let sealed = summary(child(2033, None)?.env(COPIES, "1"))?;
+    ensure!(sealed.contains("sealed: true"), "the seed's journals are all sealed by chance; pin another");
     // In the extra seed, a former member returns with the last good copy after the others' next checkpoint.
     on_all_cores((first..first + count).chain([7_100_289]), |seed| {
         match child(seed, None).and_then(|mut child| summary(child.env(COPIES, "1"))) {

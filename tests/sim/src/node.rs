@@ -79,6 +79,11 @@ impl Process {
     pub(crate) fn finish_relocation(&mut self) -> u64 {
         self.relocation.take().and_then(|started| started.finish().ok()).unwrap_or(0)
     }
+
+    /// Does what an idle pool does. Returns whether that took a batch.
+    pub(crate) fn seal_journal(&self) -> bool {
+        self.pool.seal_journal().unwrap()
+    }
 }
 
 impl Node {
