@@ -1,5 +1,7 @@
 //! The command line without a running cluster. Every error must explain what to do next.
 
+mod terminal;
+
 use std::path::Path;
 use std::process::{Command, Output, Stdio};
 
@@ -209,14 +211,8 @@ fn a_rollback_asks_only_on_a_terminal() {
         ("</dev/null", "", false, "not running"),
         (">/dev/null", "", false, "not running"),
     ] {
-        let input = dir.path().join("input");
-        std::fs::write(&input, typed).unwrap();
-        let line = format!("'{}' volume snapshot rollback db monday {suffix}", env!("CARGO_BIN_EXE_ballast"));
-        // script(1) runs the command on a pseudo-terminal.
-        let mut script = Command::new("script");
-        script.args(["-qc", &line, "/dev/null"]).env("SHELL", "/bin/sh").env("BALLAST_DATA_DIR", dir.path());
-        let output = script.stdin(std::fs::File::open(input).unwrap()).output().unwrap();
-        let printed = String::from_utf8_lossy(&output.stdout);
+        let line = format!("volume snapshot rollback db monday {suffix}");
+        let printed = terminal::run(dir.path(), &line, typed);
         assert!(printed.contains("[y/N]") == asks && printed.contains(outcome), "{line}: {printed}");
     }
 }

@@ -1,5 +1,7 @@
 //! `ballast up` with real child processes: startup, use, crashes, restart and shutdown.
 
+mod terminal;
+
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::{Ipv4Addr, TcpListener, TcpStream};
 use std::path::Path;
@@ -286,6 +288,36 @@ fn newest_second(data_dir: &Path) -> String {
         let volume = status["volumes"].as_array()?.iter().find(|volume| volume["name"] == "db")?;
         Some(format!("@{}", volume["rewind"]["available"].as_array()?.last()?["last_s"]))
     })
+}
+
+#[test]
+fn reducing_a_rewind_window_or_budget_asks_on_a_terminal() {
+    const MIB: u64 = 1 << 20;
+    let temp = tempfile::tempdir().unwrap();
+    let _up = up(temp.path(), &free_address(), &["--pools", "1", "--volume", "db=8Mi"]);
+    // A response is typed only where a question is expected. The default budget, 0, is 16 MiB here.
+    for (options, typed, expected) in [
+        ("--rewind-window 30m", "", (1800, 0)),
+        ("--rewind-window 1h", "", (3600, 0)),
+        ("--rewind-window 1m", "\n", (3600, 0)),
+        ("--rewind-window off", "n\n", (3600, 0)),
+        ("--rewind-window 2h --rewind-budget 15Mi", "n\n", (3600, 0)),
+        ("--rewind-window 1h --rewind-budget 32Mi", "", (3600, 32 * MIB)),
+        ("--rewind-budget 0", "n\n", (3600, 32 * MIB)),
+        ("--rewind-budget 8Mi", "y\n", (3600, 8 * MIB)),
+        ("--rewind-budget 0", "", (3600, 0)),
+        ("--rewind-window 3m", "y\n", (180, 0)),
+        ("--rewind-window 2m --yes", "", (120, 0)),
+        ("--rewind-window 1m </dev/null", "", (60, 0)),
+    ] {
+        wait_healthy(temp.path());
+        let printed = terminal::run(temp.path(), &format!("volume set db {options}"), typed);
+        assert_eq!(printed.contains("[y/N]"), !typed.is_empty(), "{options}: {printed}");
+        until(options, || {
+            let rewind = &status(temp.path())["volumes"][0]["rewind"];
+            ((rewind["window_s"].as_u64()?, rewind["budget_bytes"].as_u64()?) == expected).then_some(())
+        });
+    }
 }
 
 #[test]

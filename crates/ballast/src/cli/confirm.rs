@@ -1,6 +1,7 @@
 //! Asks on a terminal before a command discards data. Without a terminal, these commands run unasked.
 //!
 //! `volume delete`, `salvage` and `discard-replica` are stricter: they need `--yes` in scripts, and check it themselves.
+//! `volume set` asks by itself, because its question depends on the volume's present settings.
 
 use std::io::{self, IsTerminal as _, Write as _};
 
@@ -18,7 +19,6 @@ fn rule(path: &str) -> Option<Rule> {
         "ballast standby promote" => promote_local,
         "ballast volume snapshot delete" => delete_snapshot,
         "ballast volume snapshot rollback" => rollback,
-        "ballast volume set" => disable_rewind,
         "ballast volume revert" => |args| revert(args, "name"),
         "ballast volume rewind" => |args| rewind(args, "name"),
         "kubectl ballast revert" => |args| revert(args, "claim"),
@@ -42,11 +42,6 @@ fn delete_snapshot(args: &ArgMatches) -> Option<String> {
 fn rollback(args: &ArgMatches) -> Option<String> {
     let lost = if args.get_flag("delete_newer") { "writes and snapshots" } else { "writes" };
     Some(format!("Discard all {lost} of {} since snapshot {}?", value(args, "volume"), value(args, "name")))
-}
-
-fn disable_rewind(args: &ArgMatches) -> Option<String> {
-    let is_off = args.get_one::<u32>("rewind_window") == Some(&0);
-    is_off.then(|| format!("Discard the rewind history of {}?", value(args, "name")))
 }
 
 fn revert(args: &ArgMatches, volume_id: &str) -> Option<String> {
@@ -85,17 +80,23 @@ fn question(path: &str, args: &ArgMatches) -> Option<String> {
 
 /// Fails if the user is asked and does not agree.
 pub(super) fn ask(path: &str, args: &ArgMatches) -> anyhow::Result<()> {
-    if let Some(question) = question(path, args) {
-        ensure!(agrees(&question)?, "not confirmed; nothing was changed");
-    }
+    question(path, args).map_or(Ok(()), |question| require(&question))
+}
+
+/// Asks on a terminal, and fails if the user does not agree.
+pub(crate) fn require(question: &str) -> anyhow::Result<()> {
+    ensure!(agrees(question)?, "not confirmed; nothing was changed");
     Ok(())
+}
+
+pub(crate) fn is_interactive() -> bool {
+    // A script that captures the output usually still inherits the terminal as its input.
+    io::stdin().is_terminal() && io::stdout().is_terminal() && io::stderr().is_terminal()
 }
 
 /// Asks on a terminal. Without one, the result is true.
 pub(crate) fn agrees(question: &str) -> io::Result<bool> {
-    // A script that captures the output usually still inherits the terminal as its input.
-    let is_interactive = io::stdin().is_terminal() && io::stdout().is_terminal() && io::stderr().is_terminal();
-    if !is_interactive {
+    if !is_interactive() {
         return Ok(true);
     }
     write!(io::stderr(), "{question} [y/N] ")?;
@@ -123,7 +124,6 @@ mod tests {
             "standby promote db --rewound",
             "volume snapshot delete db monday",
             "volume snapshot rollback db monday",
-            "volume set db --rewind-window off",
             "volume revert db --snapshot monday --no-keep",
             "volume rewind db --to @1000 --no-keep",
             "volume rewind db --release",
@@ -136,7 +136,6 @@ mod tests {
         }
         for line in [
             "status",
-            "volume set db --rewind-window 1h",
             "volume revert db --snapshot monday",
             "kubectl rewind db --freeze",
             "kubectl import db --class fast",

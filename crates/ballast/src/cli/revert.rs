@@ -70,6 +70,9 @@ pub(crate) struct VolumeSetArgs {
     pub(crate) protocol: Option<Frontend>,
     #[command(flatten)]
     pub(crate) window: WindowArgs,
+    /// Do not ask before discarding history
+    #[arg(long, short)]
+    pub(crate) yes: bool,
     #[command(flatten)]
     pub(crate) dir: DataDirArg,
 }

@@ -30,6 +30,7 @@ mod target_serve;
 mod up;
 mod verify;
 mod volume;
+mod window;
 
 use std::ffi::OsString;
 use std::future::Future;

@@ -10,7 +10,7 @@ use ballast_local::size::ByteSize;
 
 use super::access::Access;
 use crate::cli::revert::{VolumeSetArgs, WindowArgs};
-use crate::cli::{VolumeCreateArgs, VolumeDeleteArgs, VolumeGrowArgs};
+use crate::cli::{VolumeCreateArgs, VolumeDeleteArgs, VolumeGrowArgs, confirm};
 use crate::output::{Format, command, progress};
 
 pub(super) const NOT_SERVED: &str = "the target is not responding; it will serve the volume when it recovers";
@@ -45,6 +45,14 @@ pub(super) async fn create(args: VolumeCreateArgs) -> anyhow::Result<()> {
 pub(super) async fn set(args: VolumeSetArgs) -> anyhow::Result<()> {
     let WindowArgs { rewind_window, rewind_budget } = args.window;
     let dir = DataDir::new(&args.dir.data_dir)?;
+    let changes_window = rewind_window.is_some() || rewind_budget.is_some();
+    if changes_window
+        && !args.yes
+        && confirm::is_interactive()
+        && let Some(question) = super::window::question(&dir, &args.name, args.window).await?
+    {
+        confirm::require(&question)?;
+    }
     // First, so that a refusal discards no history.
     if let Some(protocol) = args.protocol {
         let served = set_protocol(&dir, args.name.clone(), protocol).await?;
@@ -53,7 +61,7 @@ pub(super) async fn set(args: VolumeSetArgs) -> anyhow::Result<()> {
             progress(NOT_SERVED);
         }
     }
-    if rewind_window.is_none() && rewind_budget.is_none() {
+    if !changes_window {
         return Ok(());
     }
     set_rewind(&dir, args.name.clone(), rewind_window, rewind_budget).await?;

@@ -75,10 +75,15 @@ pub(crate) fn note_wrong_clocks(status: &mut DetailedStatus) {
     }
 }
 
+/// In bytes. A budget of 0 means twice the volume's size.
+pub(crate) fn effective_budget(budget_bytes: u64, volume_bytes: u64) -> u64 {
+    if budget_bytes == 0 { volume_bytes.saturating_mul(2) } else { budget_bytes }
+}
+
 /// The lines below a volume's row.
 pub(super) fn notes(rewind: &RewindReport, volume: &str, volume_bytes: u64) -> Vec<String> {
     let window = SignedDuration::from_secs(rewind.window_s.into());
-    let budget = ByteSize(if rewind.budget_bytes == 0 { volume_bytes.saturating_mul(2) } else { rewind.budget_bytes });
+    let budget = ByteSize(effective_budget(rewind.budget_bytes, volume_bytes));
     let mut notes = vec![format!("rewind window {window:#}; history uses {} of {budget}", ByteSize(rewind.used_bytes))];
     for range in &rewind.available {
         notes.push(format!("can rewind to {} through {}", time::format(range.first_s), time::format(range.last_s)));
