@@ -216,3 +216,15 @@ fn a_rollback_asks_only_on_a_terminal() {
         assert!(printed.contains("[y/N]") == asks && printed.contains(outcome), "{line}: {printed}");
     }
 }
+
+#[test]
+fn control_characters_in_a_refused_argument_are_escaped() {
+    let dir = tempfile::tempdir().unwrap();
+    for (raw, escaped) in [("a\x1b[2Jb", r"a\u{1b}[2Jb"), ("a\u{9b}\u{202e}b", r"a\u{9b}\u{202e}b")] {
+        for start in ["", "volume show ", "volume show --", "status -o ", "volume create db ", "up --volume "] {
+            let printed = terminal::run(dir.path(), &format!("{start}'{raw}'; echo status $?"), "");
+            assert!(printed.contains(escaped) && printed.contains("status 2"), "{printed:?}");
+            assert!(!printed.contains(['\x1b', '\u{9b}', '\u{202e}']) && !printed.contains("[0m"), "{printed:?}");
+        }
+    }
+}

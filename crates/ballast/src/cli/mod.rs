@@ -26,6 +26,7 @@ pub(crate) mod standby;
 mod target;
 mod typed;
 mod up;
+mod usage;
 pub(crate) mod values;
 mod volume;
 #[cfg(not(feature = "kubernetes"))]
@@ -59,7 +60,9 @@ pub(crate) fn command<T: Parser>() -> clap::Command {
 pub(crate) fn parse_and_confirm<T: Parser>() -> anyhow::Result<T> {
     let mut command = command::<T>();
     let root = path::root(&command);
-    let matches = command.get_matches_mut();
+    let matches = command
+        .try_get_matches_from_mut(std::env::args_os())
+        .unwrap_or_else(|error| usage::exit(&error, self::command::<T>));
     let parsed = T::from_arg_matches(&matches).unwrap_or_else(|error| error.format(&mut command).exit());
     let (path, args) = path::selected(root, &matches);
     confirm::ask(&path, args)?;
