@@ -35,8 +35,15 @@ pub(crate) fn a_volume_is_salvaged_from_its_last_pool() -> TestResult {
     let _up = Degraded::up(&cluster)?;
     refused(ballast(&cluster, "volume salvage v --from pool-1 --yes"), "runs no replica")?;
     refused(ballast(&cluster, "volume salvage v --from pool-0"), "may hold later writes")?;
-    ensure!(cluster.status()?.volumes[0].state == "Offline");
-    ballast(&cluster, "volume salvage v --from pool-0 --yes")?;
+    let mut command = cluster.ballast(&["volume", "salvage", "v", "--from", "pool-0", "-o", "json"])?;
+    for confirmed in [false, true] {
+        ensure!(cluster.status()?.volumes[0].state == "Offline");
+        let output = process::run_any(command.args(confirmed.then_some("--yes")), WAIT_TIMEOUT)?;
+        let report: serde_json::Value = serde_json::from_slice(&output.stdout)?;
+        ensure!(output.status.success() == confirmed && report["salvaged"] == confirmed, "{report}");
+        ensure!(report["last_index"].as_u64() > Some(0), "{report}");
+        ensure!(report["others"][1]["pool"].is_string() && report["others"][1]["last_index"].is_null(), "{report}");
+    }
     io(&cluster.url("v"), "read -P 2", 0..8)?;
     ensure!(cluster.wait_whole(WAIT_TIMEOUT)?.volumes[0].replicas.len() == 3);
     ballast(&cluster, "volume clone v before w")?;

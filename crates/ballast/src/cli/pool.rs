@@ -138,6 +138,9 @@ pub(crate) struct PoolCreateArgs {
     /// Legs per mirror; with 2, each consecutive pair of devices forms a mirror
     #[arg(long, default_value = "1", value_parser = clap::value_parser!(u8).range(1..=3))]
     pub(crate) sides: u8,
+    /// Output format
+    #[arg(long, short, value_enum, default_value = "table")]
+    pub(crate) output: Format,
 }
 
 #[derive(Debug, Args)]

@@ -190,6 +190,9 @@ pub(crate) struct VolumeSalvageArgs {
     pub(crate) yes: bool,
     #[command(flatten)]
     pub(crate) dir: DataDirArg,
+    /// Output format
+    #[arg(long, short, value_enum, default_value = "table")]
+    pub(crate) output: Format,
 }
 
 #[derive(Debug, Args)]

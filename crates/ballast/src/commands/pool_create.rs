@@ -3,12 +3,11 @@
 use ballast_pool::{Pool, PoolConfig};
 
 use crate::cli::{DeviceArg, PoolCreateArgs};
-use crate::output::progress;
 
 pub(super) fn run(args: &PoolCreateArgs) -> anyhow::Result<()> {
     let devices = args.devices.iter().map(DeviceArg::config).collect();
     let config = PoolConfig { name: args.name.clone(), devices, sides: args.sides, ..PoolConfig::default() };
     let id = Pool::create(&config)?;
-    progress(&format!("pool {} created: {id}", args.name));
-    Ok(())
+    args.output.message(&format!("pool {} created: {id}", args.name));
+    args.output.result(&serde_json::json!({ "name": args.name, "id": id.to_string() }))
 }

@@ -3,32 +3,36 @@
 use anyhow::bail;
 use ballast_local::datadir::DataDir;
 use ballast_local::protocol::{Request, Response, ask, discard_replica};
+use serde_json::json;
 
 use crate::cli::{DiscardReplicaArgs, VolumeSalvageArgs};
 use crate::output::progress;
 
 pub(super) async fn run(args: VolumeSalvageArgs) -> anyhow::Result<()> {
-    let VolumeSalvageArgs { name, from, yes, dir } = args;
+    let VolumeSalvageArgs { name, from, yes, dir, output } = args;
     let request = Request::Salvage { name: name.clone(), pool: from.clone(), confirmed: yes };
     let Response::Salvage(report) = ask(&DataDir::new(&dir.data_dir)?, &request).await? else {
         bail!("unexpected response from `ballast up`; use the same version for both");
     };
-    progress(&format!("{from} holds volume {name} up to log entry {}.", report.last_index));
-    progress("Any later write is lost, even if it was acknowledged.");
-    progress("The other replicas are excluded, and deleted when their pools are running:");
+    output.message(&format!("{from} holds volume {name} up to log entry {}.", report.last_index));
+    output.message("Any later write is lost, even if it was acknowledged.");
+    output.message("The other replicas are excluded, and deleted when their pools are running:");
     for (pool, last_index) in &report.others {
-        progress(&match last_index {
+        output.message(&match last_index {
             Some(index) if *index > report.last_index => format!("  {pool}: NEWER, up to entry {index}"),
             Some(index) => format!("  {pool}: up to entry {index}"),
             None => format!("  {pool}: unavailable, may hold later writes"),
         });
     }
-    progress("If a disk was restored from a snapshot, the histories differ, and a higher entry may lack writes.");
+    output.message("If a disk was restored from a snapshot, the histories differ, and a higher entry may lack writes.");
+    let others: Vec<_> =
+        report.others.iter().map(|(pool, index)| json!({ "pool": pool, "last_index": index })).collect();
+    output.result(&json!({ "name": name, "salvaged": yes, "last_index": report.last_index, "others": others }))?;
     if !yes {
         bail!("nothing was changed; add --yes to salvage volume {name}");
     }
-    progress(&format!("Volume {name} is salvaged. Check its file system before you mount it."));
-    progress(&format!("Replicas are being rebuilt; run `ballast volume repair {name}` to wait for them."));
+    output.message(&format!("Volume {name} is salvaged. Check its file system before you mount it."));
+    output.message(&format!("Replicas are being rebuilt; run `ballast volume repair {name}` to wait for them."));
     Ok(())
 }
 
