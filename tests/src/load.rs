@@ -179,7 +179,7 @@ impl CheckedLoad {
                 return Ok(report);
             }
             if started.elapsed() > limit {
-                bail!("I/O does not go on: {} answers in {} s", report.ops - from, limit.as_secs());
+                bail!("I/O has stalled: {} responses in {} s", report.ops - from, limit.as_secs());
             }
             std::thread::sleep(Duration::from_millis(50));
         }

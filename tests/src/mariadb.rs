@@ -55,7 +55,7 @@ impl Server {
         let server = Self { dir, daemon };
         let is_ready = || server.sql("SELECT 1").is_ok();
         if !process::wait_until(2 * WAIT_TIMEOUT, || !process::alive(server.daemon.id()) || is_ready()) || !is_ready() {
-            bail!("mariadbd does not answer\n{}", server.log());
+            bail!("mariadbd does not respond\n{}", server.log());
         }
         let flushes = server.sql("SELECT @@innodb_flush_log_at_trx_commit")?;
         ensure!(!options.is_empty() || flushes.trim() == "1", "this mariadbd does not flush each COMMIT by itself");
@@ -225,7 +225,7 @@ impl Writer {
         let has_progressed = || self.acknowledged.load(Ordering::SeqCst) >= from + more;
         ensure!(
             process::wait_until(limit, has_progressed),
-            "the database does not go on: less than {more} commits in {limit:?}"
+            "the database has stalled: fewer than {more} commits in {limit:?}"
         );
         Ok(())
     }

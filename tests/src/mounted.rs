@@ -144,7 +144,7 @@ impl Mounted {
         while self.completed_ios()? < from + more {
             if started.elapsed() > limit {
                 let (kind, inflight) = (self.kind.name(), self.disk.attribute("inflight")?);
-                bail!("{kind}: I/O does not go on; reads and writes without an answer: {inflight}");
+                bail!("{kind}: I/O has stalled; reads and writes in flight: {inflight}");
             }
             std::thread::sleep(Duration::from_millis(50));
         }

@@ -92,7 +92,7 @@ impl Tgt {
         let log = File::create(self.dir.path().join("tgtd.log"))?;
         self.daemon = Some(command.stdout(log.try_clone()?).stderr(log).spawn()?);
         if !process::wait_until(WAIT_TIMEOUT, || self.admin(&["--mode", "target", "--op", "show"]).is_ok()) {
-            bail!("tgtd does not answer\n{}", process::tail(&self.dir.path().join("tgtd.log"), 20));
+            bail!("tgtd does not respond\n{}", process::tail(&self.dir.path().join("tgtd.log"), 20));
         }
         for portal in &self.more_portals {
             self.admin(&["--mode", "portal", "--op", "new", "--param", &format!("portal={portal}")])?;

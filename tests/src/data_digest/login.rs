@@ -67,11 +67,11 @@ impl Login {
 
     /// Rewrites a response for the initiator.
     pub(super) fn on_response(&mut self, pdu: &mut Pdu) -> Result<Step> {
-        ensure!(pdu.header(0) & 0x3f == RESPONSE, "the target answered a login with a PDU {:#04x}", pdu.header(0));
+        ensure!(pdu.header(0) & 0x3f == RESPONSE, "the target responded to a login with a PDU {:#04x}", pdu.header(0));
         for pair in self.responses.pairs(pdu) {
             if let Some(value) = pair.strip_prefix(KEY) {
                 let value = String::from_utf8_lossy(value);
-                ensure!(value == "CRC32C", "the target answered DataDigest=CRC32C with DataDigest={value}");
+                ensure!(value == "CRC32C", "the target responded to DataDigest=CRC32C with DataDigest={value}");
                 self.agreed = true;
                 if self.initiator_sent_key {
                     self.responses.put(b"DataDigest=None");
@@ -88,7 +88,7 @@ impl Login {
         if !enters_full_feature(pdu) {
             return Ok(Step::Continue);
         }
-        ensure!(self.agreed, "the target let an initiator in and did not answer its DataDigest=CRC32C");
+        ensure!(self.agreed, "the target accepted a login and did not respond to its DataDigest=CRC32C");
         Ok(Step::Done { header_digest: self.header_digest })
     }
 }

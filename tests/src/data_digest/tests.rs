@@ -182,7 +182,7 @@ fn finish_reports_target_protocol_errors() {
         (agreed, &wrong, "0x20 with 4 bytes of data and the digest"),
         (b"DataDigest=None\0", &nop, "with DataDigest=None"),
         (b"DataDigest=Reject\0", &nop, "with DataDigest=Reject"),
-        (b"", &nop, "did not answer"),
+        (b"", &nop, "did not respond"),
     ];
     for (response_text, then, why) in faults {
         let (received, result) = through_relay(response_text, then);
