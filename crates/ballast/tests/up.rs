@@ -6,7 +6,7 @@ use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::{Ipv4Addr, TcpListener, TcpStream};
 use std::path::Path;
 use std::process::{Child, Command, Output, Stdio};
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use rustix::process::{Pid, Signal, kill_process, test_kill_process};
 use serde_json::Value;
@@ -434,5 +434,64 @@ fn the_local_examples_in_the_help_run() {
         for line in examples("[tools]") {
             succeeds(line);
         }
+    }
+}
+
+fn succeed(data_dir: &Path, line: &str) -> String {
+    let (success, printed) = run(data_dir, &Vec::from_iter(line.split(' ')));
+    assert!(success, "ballast {line}: {printed}");
+    printed
+}
+
+#[test]
+fn the_examples_that_need_spare_pools_run() {
+    let temp = tempfile::tempdir().unwrap();
+    let _up = up(temp.path(), &free_address(), &["--pools", "4", "--replicas", "1", "--volume", "db=8Mi"]);
+    for line in examples("[spare pools]") {
+        wait_healthy(temp.path());
+        succeed(temp.path(), line);
+    }
+    let now = status(temp.path());
+    assert_eq!(now["pools"].as_array().unwrap().len(), 3, "{now}");
+    assert_ne!(now["volumes"][0]["replicas"][0]["pool"], "pool-0", "{now}");
+}
+
+#[test]
+fn the_standby_examples_run() {
+    let temp = tempfile::tempdir().unwrap();
+    let bucket = temp.path().to_str().unwrap();
+    let lines: Vec<_> = examples("[standby]").iter().map(|line| line.replace("s3://my-bucket", bucket)).collect();
+    let [ship, follow, promote, rewind, promote_rewound, drill] = &lines[..] else { panic!("{lines:?}") };
+    let spawn = |dir: &Path, line: &str| Up(ballast(dir, &Vec::from_iter(line.split(' '))).spawn().unwrap());
+
+    let source = temp.path().join("source");
+    let _source = up(&source, &free_address(), &["--pools", "1", "--volume", "db=8Mi", "--volume", "logs=8Mi"]);
+    wait_healthy(&source);
+    let _shipper = spawn(&source, ship);
+    until("both volumes have a backup", || {
+        let (success, printed) = run(&source, &["backup", "list", "-r", ship.rsplit(' ').next()?]);
+        (success && printed.contains(" db ") && printed.contains(" logs ")).then_some(())
+    });
+
+    for rewinds in [false, true] {
+        let site = temp.path().join(format!("standby-{rewinds}"));
+        let _site = up(&site, &free_address(), &["--pools", "1"]);
+        let follower = spawn(&site, follow);
+        let instant_ms = until("the standby has a state", || {
+            let groups: Value = serde_json::from_str(&run(&site, &["standby", "status", "-o", "json"]).1).ok()?;
+            groups[0]["instant_ms"].as_u64()
+        });
+        if rewinds {
+            drop(follower);
+            let second = instant_ms / 1000 + 1;
+            until("that second is past", || (UNIX_EPOCH.elapsed().ok()?.as_secs() > second).then_some(()));
+            succeed(&site, &rewind.replace("'10 minutes ago'", &format!("@{second}")));
+            succeed(&site, promote_rewound);
+        } else {
+            assert!(succeed(&site, drill).contains("logs-drill"));
+            succeed(&site, promote);
+        }
+        wait_healthy(&site);
+        assert!(names(&status(&site)).contains(&"logs"));
     }
 }
