@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Runs the README's kubectl and helm commands and the shell blocks of docs/start/kubernetes.md as written. Those of
 # docs/start/getting-started.md run on the User-Mode Linux node, which has a kernel initiator. In place of the "Build"
-# block, the guest uses the binary in BALLAST_DIR (target/debug). The guest cannot see the host's /tmp.
+# block, the guest uses the binary in BALLAST_DIR (target/debug). The guest cannot see the host's /tmp or /var.
 #
 # cluster: nodes=3 uml=1 alone
 # minutes: 15
