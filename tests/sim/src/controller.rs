@@ -29,6 +29,8 @@ pub(crate) struct Controller {
     volume: VolumeId,
     pub wanted: usize,
     pub draining: Option<usize>,
+    /// It takes no steps, because a drill changes the membership.
+    pub is_paused: bool,
     /// The node whose replica moves as soon as the volume is settled.
     pub rebalance_from: Option<usize>,
     moving: Option<Move>,
@@ -84,6 +86,7 @@ impl Controller {
             volume,
             wanted,
             draining: None,
+            is_paused: false,
             rebalance_from: None,
             moving: None,
             is_settled: false,
@@ -96,6 +99,9 @@ impl Controller {
 
     /// `statuses` has this volume's replica on each node.
     pub(crate) fn reconcile(&mut self, nodes: &[Node], statuses: &[Option<ReplicaStatus>], now: u64) {
+        if self.is_paused {
+            return;
+        }
         let leader = leader_among(statuses);
         let mut view = self.view(nodes, statuses, leader.map(|(_, status)| status), now);
         let has_strays = self.retire_strays(nodes, statuses, view.group.as_ref());
@@ -149,11 +155,16 @@ impl Controller {
 
     fn start_move(&mut self, from: usize, to: usize, now: u64) {
         let is_source = |object: &&Object| object.node == from && !ReplicaId(object.id).is_witness();
-        let Some(source) = self.objects.iter().find(is_source) else { return };
-        self.last_id += 1;
-        self.moving = Some(Move::new(source.id, self.last_id));
+        let Some(source) = self.objects.iter().find(is_source).map(|object| object.id) else { return };
+        self.moving = Some(Move::new(source, self.record(to, now).0));
         self.is_settled = false;
-        self.add(ReplicaId(self.last_id), to, now);
+    }
+
+    /// Records a new data replica on `node`.
+    pub(crate) fn record(&mut self, node: usize, now: u64) -> ReplicaId {
+        self.last_id += 1;
+        self.add(ReplicaId(self.last_id), node, now);
+        ReplicaId(self.last_id)
     }
 
     fn view(

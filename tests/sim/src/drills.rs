@@ -21,7 +21,7 @@ fn until_the_next_write(world: &mut World) {
 }
 
 /// Makes `node` lead the main volume.
-fn lead_on(world: &mut World, node: usize) {
+pub(crate) fn lead_on(world: &mut World, node: usize) {
     let replica = world.nodes[node].status(MAIN).unwrap().replica;
     for _ in 0..5 {
         let Some((leader, _)) = world.leader().filter(|(leader, _)| *leader != node) else { break };

@@ -21,6 +21,7 @@ mod faults;
 mod history;
 mod host;
 mod idle;
+mod joint;
 mod liveness;
 mod network;
 mod node;
@@ -38,7 +39,7 @@ use std::time::Instant;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use ballast_pool::PoolBug;
-use ballast_replica::planted::{Bug, RarePath, Safeguard};
+use ballast_replica::planted::{Bug, Safeguard};
 use ballast_tests::runner::{self, Outcome, TestResult};
 use ballast_tests::{process, tools};
 use tracing_subscriber::filter::Targets;
@@ -53,7 +54,7 @@ const IDLE: &str = "SIM_IDLE";
 const REWIND: &str = "SIM_REWIND";
 /// If set, a seed runs a scenario of [`copies`].
 const COPIES: &str = "SIM_COPIES";
-/// The name of a [`RarePath`]. If set, a seed runs the drill that aims at it.
+/// The name of a [`scenario::Aimed`] drill. If set, a seed runs that drill.
 const PATH: &str = "SIM_PATH";
 /// The name of each bug that can be planted, how to plant it, and the violation that counts as a catch.
 /// An assertion that a release build leaves out does not count.
@@ -103,6 +104,7 @@ fn main() -> ExitCode {
                 "a_leader_whose_object_was_dropped_is_kept_or_replaced",
                 a_leader_whose_object_was_dropped_is_kept_or_replaced,
             ),
+            ("two_leaders_do_not_end_a_change_on_opposite_sides", two_leaders_do_not_end_a_change_on_opposite_sides),
             ("planted_bugs_are_caught", planted_bugs_are_caught),
             ("the_last_good_copy_survives", the_last_good_copy_survives),
             ("undone_fixes_are_caught", undone_fixes_are_caught),
@@ -176,23 +178,32 @@ fn reaches(seed: u64, path: impl std::fmt::Debug) -> TestResult {
     Ok(Outcome::Passed)
 }
 
-fn drill_reaches(path: RarePath) -> TestResult {
+/// Runs seeds of the drill until `times` of them have reached its situation.
+fn drill_reaches((name, _): scenario::Aimed, times: usize) -> TestResult {
+    let mut reached = Vec::new();
     for seed in 0..100 {
-        let run = summary(child(seed, None)?.env(PATH, format!("{path:?}")));
-        if run.with_context(|| format!("{PATH}={path:?} SIM_SEED={seed}"))?.contains("reached: true") {
-            println!("seed {seed} reaches {path:?}");
+        let run = summary(child(seed, None)?.env(PATH, name));
+        if run.with_context(|| format!("{PATH}={name} SIM_SEED={seed}"))?.contains("reached: true") {
+            reached.push(seed);
+        }
+        if reached.len() == times {
+            println!("{name} is reached by seeds {reached:?}");
             return Ok(Outcome::Passed);
         }
     }
-    bail!("the drill no longer reaches {path:?}")
+    bail!("only seeds {reached:?} reach {name}")
+}
+
+fn two_leaders_do_not_end_a_change_on_opposite_sides() -> TestResult {
+    drill_reaches(scenario::OPPOSITE_SIDES, 5)
 }
 
 fn a_damaged_uncommitted_entry_does_not_block_writes() -> TestResult {
-    drill_reaches(RarePath::SentDamagedEntry)
+    drill_reaches(scenario::DAMAGED_ENTRY, 1)
 }
 
 fn a_stream_that_outlives_a_purge_ends() -> TestResult {
-    drill_reaches(RarePath::StreamOutlivedPurge)
+    drill_reaches(scenario::STALLED_STREAM, 1)
 }
 
 fn a_leader_whose_object_was_dropped_is_kept_or_replaced() -> TestResult {

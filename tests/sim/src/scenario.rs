@@ -8,7 +8,7 @@ use ballast_replica::planted::{RarePath, Safeguard};
 
 use crate::volume::COMPARED;
 use crate::world::{Layout, World};
-use crate::{admin, drills, faults, liveness, rewind, verify};
+use crate::{admin, drills, faults, joint, liveness, rewind, verify};
 
 const ROUNDS: usize = 7;
 
@@ -16,20 +16,29 @@ const ROUNDS: usize = 7;
 #[derive(Debug)]
 pub(crate) struct DroppedLeader;
 
-/// Runs the drill that aims at the [`RarePath`] of this name. Panics at a violation, and returns whether it got there.
+/// A drill that aims at one rare situation: its name, and a function that returns whether it got there.
+pub(crate) type Aimed = (&'static str, fn(&mut World) -> bool);
+
+pub(crate) const DAMAGED_ENTRY: Aimed = ("DamagedEntry", |world| {
+    drills::damage_uncommitted_entries(world, 0);
+    RarePath::SentDamagedEntry.was_reached()
+});
+pub(crate) const STALLED_STREAM: Aimed = ("StalledStream", |world| {
+    drills::revert_behind_a_stalled_stream(world, 0);
+    RarePath::StreamOutlivedPurge.was_reached()
+});
+pub(crate) const OPPOSITE_SIDES: Aimed = ("OppositeSides", joint::end_on_opposite_sides);
+
+/// Runs the drill of this name. Panics at a violation, and returns whether the drill got there.
 pub(crate) fn aim_at(seed: u64, name: &str) -> bool {
-    type Drill = fn(&mut World, usize);
-    let drills: [(_, Drill); 2] = [
-        (RarePath::SentDamagedEntry, drills::damage_uncommitted_entries),
-        (RarePath::StreamOutlivedPurge, drills::revert_behind_a_stalled_stream),
-    ];
-    let (path, drill) = drills.into_iter().find(|(path, _)| format!("{path:?}") == name).expect("no such path");
+    let drills = [DAMAGED_ENTRY, STALLED_STREAM, OPPOSITE_SIDES];
+    let (_, drill) = drills.into_iter().find(|(known, _)| *known == name).expect("no such drill");
     let layout = Layout { replicas: 3, grace: Duration::from_secs(300), reads_may_fail: true };
     let mut world = World::with_layout(seed, Some(layout));
     world.recover();
-    drill(&mut world, 0);
+    let has_reached = drill(&mut world);
     verify::compare_replicas(&mut world);
-    path.was_reached()
+    has_reached
 }
 
 /// Panics at a violation. The summary is the same for each run of a seed.
