@@ -1,4 +1,4 @@
-# The main image: docker build -f Containerfile -t ballast:0.2.0 .    (image/README.md)
+# The main image: docker build -f Containerfile -t ballast:0.3.0 .    (image/README.md)
 ARG RUST=1.95.0
 FROM docker.io/library/rust:${RUST}-bookworm AS build
 RUN apt-get update && apt-get install -y --no-install-recommends cryptsetup-bin dmsetup e2fsprogs smartmontools xfsprogs
@@ -12,7 +12,7 @@ FROM build AS build-nfs
 RUN image/sysroot.sh --nfs "$(dpkg --print-architecture)" /sysroot
 RUN image/rootfs.sh --nfs /out/usr/local/bin/ballast /out-nfs /sysroot
 
-# The NFS servers of shared volumes: docker build -f Containerfile --target nfs -t ballast-nfs:0.2.0 .
+# The NFS servers of shared volumes: docker build -f Containerfile --target nfs -t ballast-nfs:0.3.0 .
 FROM scratch AS nfs
 COPY --from=build-nfs /out-nfs /
 ENV PATH=/usr/local/bin:/usr/sbin

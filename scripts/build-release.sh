@@ -2,7 +2,7 @@
 # Builds an earlier release from this repository's history, for compatibility tests.
 # Prints a directory that holds its `ballast` binary and its `charts/`.
 #
-#   scripts/build-release.sh 65312ab
+#   scripts/build-release.sh f3a4345
 set -euo pipefail
 cd "$(dirname "$0")/.."
 [ $# = 1 ] || { sed -n '2,5s/^# \{0,1\}//p' "$0" >&2; exit 2; }

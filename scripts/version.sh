@@ -4,10 +4,12 @@
 #
 #   scripts/version.sh                  prints the version
 #   scripts/version.sh --set VERSION    changes it everywhere
+#   scripts/version.sh --last-release   prints the commit of the last release
 #   scripts/version.sh --check          fails if a copy differs
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
+readonly LAST_RELEASE=f3a4345
 readonly NUMBER='[0-9]+\.[0-9]+\.[0-9]+'
 version=$(sed -n 's/^version = "\(.*\)"$/\1/p' Cargo.toml | sed -n 1p)
 
@@ -30,6 +32,7 @@ updated() { # file: prints it with the current version
 
 case $#:${1:-} in
   0:) echo "$version" ;;
+  1:--last-release) echo $LAST_RELEASE ;;
   2:--set)
     [[ $2 =~ ^$NUMBER$ ]] || { echo "a version is MAJOR.MINOR.PATCH, not '$2'" >&2; exit 2; }
     version=$2
@@ -48,5 +51,5 @@ case $#:${1:-} in
     [ $status = 0 ] || echo "run scripts/version.sh --set $version" >&2
     exit $status
     ;;
-  *) sed -n '2,7s/^# \{0,1\}//p' scripts/version.sh >&2; exit 2 ;;
+  *) sed -n '2,8s/^# \{0,1\}//p' scripts/version.sh >&2; exit 2 ;;
 esac

@@ -2,8 +2,8 @@ apiVersion: v2
 name: ballast
 description: Replicated block storage with the objects, commands and manifests of OpenEBS cStor
 type: application
-version: 0.2.0
-appVersion: 0.2.0
+version: 0.3.0
+appVersion: 0.3.0
 kubeVersion: ">=1.25.0-0"
 keywords: [storage, iscsi, block-storage, cstor, openebs]
 annotations:

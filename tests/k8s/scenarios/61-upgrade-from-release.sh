@@ -10,7 +10,7 @@
 # covers: crates/api/ crates/ballast/ crates/client/ crates/csi/ crates/ndm/ crates/operator/ crates/planner/
 # covers: crates/pool/ crates/replica/ crates/rpc/ crates/shard/ crates/target/ charts/ Cargo.toml scripts/build-release.sh
 # covers: examples/csi-storageclass.yaml tests/k8s/workloads/mysql.sh
-# release: 65312ab
+# release: f3a4345
 source "$K8S_LIB/scenario.sh"
 source "$K8S_LIB/ballast.sh"
 source "$K8S_LIB/csi.sh"
