@@ -157,7 +157,7 @@ pub(crate) fn damage_uncommitted_entries(world: &mut World, leader: usize) {
     world.recover();
 }
 
-/// A follower is reverted while its appends hang, so that a heartbeat finds out and the log is purged under the stream.
+/// A follower is reverted while its appends hang, so that a heartbeat finds out. The purge must wait for the stream.
 pub(crate) fn revert_behind_a_stalled_stream(world: &mut World, follower: usize) {
     let (leader, _) = cast_around(world, follower);
     let image = world.nodes[follower].disks.copy();

@@ -59,15 +59,16 @@ const PATH: &str = "SIM_PATH";
 /// The name of each bug that can be planted, how to plant it, and the violation that counts as a catch.
 /// An assertion that a release build leaves out does not count.
 type Planted = (&'static str, fn(), &'static str);
-const BUGS: [Planted; 8] = [
-    ("EarlyAck", || Bug::EarlyAck.plant(), "wrong data"),
-    ("StaleLeader", || Bug::StaleLeader.plant(), "wrong data"),
-    ("MissedTrim", || Bug::MissedTrim.plant(), "wrong data"),
-    ("CacheByCrc", || PoolBug::CacheByCrc.plant(), "wrong data"),
-    ("RepairByCrc", || PoolBug::RepairByCrc.plant(), "wrong data"),
-    ("ForgottenTail", || PoolBug::ForgottenTail.plant(), "wrong data"),
-    ("UnnoticedReversion", || Bug::UnnoticedReversion.plant(), "wrong data"),
-    ("BlockedSend", ballast_rpc::sim::plant_blocked_send, "the standby did not take over"),
+/// Each bug, and the drill whose seeds must catch it.
+const BUGS: [(Planted, u64); 8] = [
+    (("EarlyAck", || Bug::EarlyAck.plant(), "wrong data"), scenario::LOST_COPY),
+    (("StaleLeader", || Bug::StaleLeader.plant(), "wrong data"), scenario::LOST_COPY),
+    (("MissedTrim", || Bug::MissedTrim.plant(), "wrong data"), scenario::LOST_COPY),
+    (("CacheByCrc", || PoolBug::CacheByCrc.plant(), "wrong data"), scenario::STALE_COPY),
+    (("RepairByCrc", || PoolBug::RepairByCrc.plant(), "wrong data"), scenario::STALE_COPY),
+    (("ForgottenTail", || PoolBug::ForgottenTail.plant(), "wrong data"), scenario::DAMAGED_BATCH),
+    (("UnnoticedReversion", || Bug::UnnoticedReversion.plant(), "wrong data"), scenario::REVERTED_COPY),
+    (("BlockedSend", ballast_rpc::sim::plant_blocked_send, "the standby did not take over"), scenario::STANDBY),
 ];
 /// Like [`BUGS`], each with the scenario of [`copies`] that must catch it.
 const UNDONE_FIXES: [(Planted, u64); 6] = [
@@ -86,8 +87,6 @@ const UNDONE_FIXES: [(Planted, u64); 6] = [
     (("NoReservedTerms", || Safeguard::ReservedTerms.disable(), "elected no leader"), copies::SLOW_DISKS),
 ];
 const DESTROYED: &str = "the last good copy was destroyed";
-/// Tried first, to save time. A change to the scenario gives these seeds other runs.
-const LIKELY_CATCHES: [u64; 6] = [2, 18, 19, 27, 57, 96];
 
 fn main() -> ExitCode {
     match (number("SIM_SEED"), env::var(CHILD)) {
@@ -98,7 +97,10 @@ fn main() -> ExitCode {
             ("rewinds_match_the_recorded_history", rewinds_match_the_recorded_history),
             ("points_that_a_full_pool_deleted_go_on_all_replicas", points_that_a_full_pool_deleted_go_on_all_replicas),
             ("a_seed_replays_exactly", a_seed_replays_exactly),
-            ("a_stream_that_outlives_a_purge_ends", a_stream_that_outlives_a_purge_ends),
+            (
+                "a_purge_waits_for_a_stalled_stream_to_a_reverted_follower",
+                a_purge_waits_for_a_stalled_stream_to_a_reverted_follower,
+            ),
             ("a_damaged_uncommitted_entry_does_not_block_writes", a_damaged_uncommitted_entry_does_not_block_writes),
             (
                 "a_leader_whose_object_was_dropped_is_kept_or_replaced",
@@ -128,7 +130,7 @@ fn simulate(seed: u64, bug: &str) -> ExitCode {
         let filter: Targets = filter.parse().expect("RUST_LOG must be a list of target=level");
         tracing_subscriber::registry().with(fmt::layer().with_ansi(false).without_time()).with(filter).init();
     }
-    let bugs = BUGS.into_iter().chain(UNDONE_FIXES.map(|(planted, _)| planted));
+    let bugs = BUGS.into_iter().chain(UNDONE_FIXES).map(|(planted, _)| planted);
     bugs.filter(|(name, ..)| *name == bug).for_each(|(_, plant, _)| plant());
     let is_set = |name| env::var_os(name).is_some();
     let summary = if is_set(IDLE) {
@@ -172,12 +174,6 @@ fn on_all_cores(seeds: impl Iterator<Item = u64> + Send, check: impl Fn(u64) + S
     Ok(())
 }
 
-/// A change to the scenario gives a seed another run. `no_seed_has_a_violation` prints the seeds that reach each path.
-fn reaches(seed: u64, path: impl std::fmt::Debug) -> TestResult {
-    ensure!(run(seed, None)?.contains(&format!("{path:?}")), "seed {seed} no longer reaches {path:?}; pin another");
-    Ok(Outcome::Passed)
-}
-
 /// Runs seeds of the drill until `times` of them have reached its situation.
 fn drill_reaches((name, _): scenario::Aimed, times: usize) -> TestResult {
     let mut reached = Vec::new();
@@ -202,28 +198,39 @@ fn a_damaged_uncommitted_entry_does_not_block_writes() -> TestResult {
     drill_reaches(scenario::DAMAGED_ENTRY, 1)
 }
 
-fn a_stream_that_outlives_a_purge_ends() -> TestResult {
-    drill_reaches(scenario::STALLED_STREAM, 1)
+fn a_purge_waits_for_a_stalled_stream_to_a_reverted_follower() -> TestResult {
+    drill_reaches(scenario::STALLED_STREAM, 10)
 }
 
 fn a_leader_whose_object_was_dropped_is_kept_or_replaced() -> TestResult {
-    // The first seed has no free pool.
-    reaches(95_000_192, scenario::DroppedLeader)?;
-    reaches(95_000_244, scenario::DroppedLeader)
+    // With three nodes, no pool is free.
+    for nodes in [3, 4] {
+        let goal = format!("nodes: {nodes}, dropped leader: true");
+        find_seed(scenario::seeds_of(scenario::DROPPED_LEADER).take(100), &goal, |seed| run(seed, None))?;
+    }
+    Ok(Outcome::Passed)
+}
+
+/// Runs seeds until one has `goal` in its summary. A pinned seed would get another run with the next change.
+fn find_seed(seeds: impl Iterator<Item = u64>, goal: &str, run: impl Fn(u64) -> Result<String>) -> Result<()> {
+    for seed in seeds {
+        if run(seed).with_context(|| format!("SIM_SEED={seed}"))?.contains(goal) {
+            println!("seed {seed} reaches `{goal}`");
+            return Ok(());
+        }
+    }
+    bail!("no seed reaches `{goal}`")
 }
 
 fn the_last_good_copy_survives() -> TestResult {
     let (first, count) = (number("SIM_FIRST").unwrap_or(0), number("SIM_SEEDS").unwrap_or(6 * copies::SCENARIOS));
     runner::allow(std::time::Duration::from_secs(2 * count));
     let [failed, healed] = [0, 0].map(AtomicU64::new);
-    let relocating = summary(child(226_587_993, None)?.env(COPIES, "1"))?;
-    ensure!(
-        relocating.contains("relocating: true"),
-        "the seed's blocks no longer rot during a relocation; pin another"
-    );
-    // The former member's last entry has a rotten block, and the last good copy of another.
-    let sealed = summary(child(2033, None)?.env(COPIES, "1"))?;
-    ensure!(sealed.contains("sealed: true"), "the seed's journals are all sealed by chance; pin another");
+    // Few seeds reach these cases, so the search starts with one that has.
+    for (first, goal) in [(226_587_993, "relocating: true"), (2033, "sealed: true")] {
+        let rotting = (0..1000).map(|nth| nth * copies::SCENARIOS + copies::ROT);
+        find_seed(std::iter::once(first).chain(rotting), goal, |seed| summary(child(seed, None)?.env(COPIES, "1")))?;
+    }
     // In the extra seed, a former member returns with the last good copy after the others' next checkpoint.
     on_all_cores((first..first + count).chain([7_100_289]), |seed| {
         match child(seed, None).and_then(|mut child| summary(child.env(COPIES, "1"))) {
@@ -266,7 +273,7 @@ fn no_seed_has_a_violation() -> TestResult {
     on_all_cores(first..first + count, |seed| {
         match run(seed, None) {
             Ok(summary) => {
-                if !summary.contains("rare: []") {
+                if summary.contains("sent damage: true") {
                     print!("SIM_SEED={seed} took a rare path: {summary}");
                 }
                 let pause = field(&summary, "pause");
@@ -331,11 +338,8 @@ fn rewinds_match_the_recorded_history() -> TestResult {
     Ok(Outcome::Passed)
 }
 
-/// The leader's pool deletes them, and the window is turned off before the leader's next comparison.
 fn points_that_a_full_pool_deleted_go_on_all_replicas() -> TestResult {
-    let summary = summary(child(226_588_829, None)?.env(REWIND, "1"))?;
-    ensure!(summary.contains("aligned: true"), "the seed no longer ends with unequal points; pin another");
-    Ok(Outcome::Passed)
+    drill_reaches(scenario::SHED_POINTS, 1)
 }
 
 fn idle_groups_go_quiet_and_fail_over() -> TestResult {
@@ -359,11 +363,9 @@ fn a_seed_replays_exactly() -> TestResult {
 }
 
 fn planted_bugs_are_caught() -> TestResult {
-    for (bug, _, violation) in BUGS {
+    for ((bug, _, violation), drill) in BUGS {
         let is_caught = |seed: &u64| run(*seed, Some(bug)).is_err_and(|error| error.to_string().contains(violation));
-        let Some(seed) = LIKELY_CATCHES.into_iter().chain(0..1000).find(is_caught) else {
-            bail!("{bug} was not caught")
-        };
+        let Some(seed) = scenario::seeds_of(drill).take(500).find(is_caught) else { bail!("{bug} was not caught") };
         run(seed, None)?;
         println!("{bug} is caught by seed {seed}");
     }

@@ -11,6 +11,7 @@ use tonic::Request;
 
 use crate::client::Client;
 use crate::controller::leader;
+use crate::drills::lead_on;
 use crate::verify;
 use crate::volume::MAIN;
 use crate::world::World;
@@ -150,4 +151,22 @@ pub(crate) fn await_alignment(world: &mut World) -> bool {
         world.expect(ALIGN_MILLIS, "wrong data: the points were not aligned", is_aligned);
     }
     !was_aligned
+}
+
+/// The leader's pool deletes points, and the window is turned off before the leader's next comparison. Returns whether
+/// the other replicas were left with points to delete.
+pub(crate) fn shed_before_the_window_ends(world: &mut World) -> bool {
+    world.has_wall_clock = true;
+    start(world, 600);
+    world.wait(8000);
+    let (leader, _) = world.leader().unwrap();
+    // Without its followers, the leader cannot delete the points through the log.
+    [1, 2].into_iter().for_each(|step| world.switch_off((leader + step) % 3, u64::MAX));
+    (world.nodes[leader].is_full, world.had_full_pool) = (true, true);
+    world.run(20_000, |world| world.nodes[leader].store(MAIN).unwrap().snapshots().len() <= 1);
+    world.recover();
+    lead_on(world, leader);
+    set_window(world, (MAIN, leader), 0, 0);
+    world.wait(3000);
+    await_alignment(world)
 }

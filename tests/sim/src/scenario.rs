@@ -12,9 +12,27 @@ use crate::{admin, drills, faults, joint, liveness, rewind, verify};
 
 const ROUNDS: usize = 7;
 
-/// Like a [`RarePath`], but in the controller: a voter led its group after its object was dropped.
-#[derive(Debug)]
-pub(crate) struct DroppedLeader;
+/// The number of drills that a seed can begin with.
+const DRILLS: u64 = 16;
+pub(crate) const STANDBY: u64 = 5;
+pub(crate) const LOST_COPY: u64 = 7;
+pub(crate) const DAMAGED_BATCH: u64 = 9;
+pub(crate) const REVERTED_COPY: u64 = 11;
+pub(crate) const STALE_COPY: u64 = 13;
+/// On a bad disk, this is another drill.
+pub(crate) const DROPPED_LEADER: u64 = 15;
+/// Seeds that are a multiple of this keep the receipts of targets.
+const RECEIPTS: u64 = 4;
+
+/// The drill follows from the seed alone, so that a change to the product does not give the seed another one.
+fn drill_of(seed: u64) -> u64 {
+    seed / RECEIPTS % DRILLS
+}
+
+/// The seeds that begin with this drill.
+pub(crate) fn seeds_of(drill: u64) -> impl Iterator<Item = u64> {
+    (0..).filter(move |seed| drill_of(*seed) == drill)
+}
 
 /// A drill that aims at one rare situation: its name, and a function that returns whether it got there.
 pub(crate) type Aimed = (&'static str, fn(&mut World) -> bool);
@@ -24,14 +42,16 @@ pub(crate) const DAMAGED_ENTRY: Aimed = ("DamagedEntry", |world| {
     RarePath::SentDamagedEntry.was_reached()
 });
 pub(crate) const STALLED_STREAM: Aimed = ("StalledStream", |world| {
+    world.has_rebuilt = false;
     drills::revert_behind_a_stalled_stream(world, 0);
-    RarePath::StreamOutlivedPurge.was_reached()
+    world.has_rebuilt
 });
+pub(crate) const SHED_POINTS: Aimed = ("ShedPoints", rewind::shed_before_the_window_ends);
 pub(crate) const OPPOSITE_SIDES: Aimed = ("OppositeSides", joint::end_on_opposite_sides);
 
 /// Runs the drill of this name. Panics at a violation, and returns whether the drill got there.
 pub(crate) fn aim_at(seed: u64, name: &str) -> bool {
-    let drills = [DAMAGED_ENTRY, STALLED_STREAM, OPPOSITE_SIDES];
+    let drills = [DAMAGED_ENTRY, STALLED_STREAM, SHED_POINTS, OPPOSITE_SIDES];
     let (_, drill) = drills.into_iter().find(|(known, _)| *known == name).expect("no such drill");
     let layout = Layout { replicas: 3, grace: Duration::from_secs(300), reads_may_fail: true };
     let mut world = World::with_layout(seed, Some(layout));
@@ -44,7 +64,7 @@ pub(crate) fn aim_at(seed: u64, name: &str) -> bool {
 /// Panics at a violation. The summary is the same for each run of a seed.
 pub(crate) fn run(seed: u64, rewinds: bool) -> String {
     // The pools must be safe by themselves, because a target that is old or has just started has no receipt.
-    if !seed.is_multiple_of(4) {
+    if !seed.is_multiple_of(RECEIPTS) {
         Safeguard::Receipts.disable();
     }
     let mut world = World::new(seed);
@@ -60,16 +80,16 @@ pub(crate) fn run(seed: u64, rewinds: bool) -> String {
     }
     let image = world.bad_disk.map(|node| world.nodes[node].disks.copy());
     let mut pause = 0;
-    match (world.random.below(16), world.bad_disk) {
-        (0..5, _) => pause = liveness::survive_one_fault(&mut world),
-        (5, _) => liveness::fail_over_to_a_standby(&mut world),
+    match (drill_of(seed), world.bad_disk) {
+        (0..STANDBY, _) => pause = liveness::survive_one_fault(&mut world),
+        (STANDBY, _) => liveness::fail_over_to_a_standby(&mut world),
         (6, _) => admin::clone_main(&mut world),
-        (7..9, _) => drills::lose_the_only_durable_copy(&mut world),
-        (9..11, Some(node)) => drills::damage_the_last_batch(&mut world, node),
-        (11..13, Some(node)) => drills::revert_the_only_other_copy(&mut world, node, false),
-        (13..15, Some(node)) => drills::rot_beside_a_stale_copy(&mut world, node),
-        (15, Some(node)) => drills::revert_while_all_are_down(&mut world, node),
-        (15, None) => drills::drop_the_leaders_object(&mut world),
+        (LOST_COPY..DAMAGED_BATCH, _) => drills::lose_the_only_durable_copy(&mut world),
+        (DAMAGED_BATCH..REVERTED_COPY, Some(node)) => drills::damage_the_last_batch(&mut world, node),
+        (REVERTED_COPY..STALE_COPY, Some(node)) => drills::revert_the_only_other_copy(&mut world, node, false),
+        (STALE_COPY..DROPPED_LEADER, Some(node)) => drills::rot_beside_a_stale_copy(&mut world, node),
+        (DROPPED_LEADER, Some(node)) => drills::revert_while_all_are_down(&mut world, node),
+        (DROPPED_LEADER, None) => drills::drop_the_leaders_object(&mut world),
         _ => {}
     }
     for _ in 0..ROUNDS {
@@ -100,12 +120,11 @@ pub(crate) fn run(seed: u64, rewinds: bool) -> String {
     let met_dropped_leader = world.volumes.iter().any(|volume| volume.controller.met_dropped_leader);
     verify::delete_everything(&mut world);
     let moved = crate::node::RELOCATED.load(Ordering::Relaxed) > 0;
-    let paths = [RarePath::StreamOutlivedPurge, RarePath::SentDamagedEntry].into_iter();
-    let mut rare: Vec<_> = paths.filter(|path| path.was_reached()).map(|path| format!("{path:?}")).collect();
-    rare.extend(met_dropped_leader.then(|| format!("{DroppedLeader:?}")));
+    let (nodes, sent_damage) = (world.nodes.len(), RarePath::SentDamagedEntry.was_reached());
     format!(
         "{now} ms, writes: {writes}, rebuilt: {rebuilt}, moved: {moved}, lost: {lost}, pause: {pause}, \
-         seconds: {seconds}, pins: {pins}, aligned: {aligned}, rare: {rare:?}, history: {:x}",
+         seconds: {seconds}, pins: {pins}, aligned: {aligned}, nodes: {nodes}, dropped leader: {met_dropped_leader}, \
+         sent damage: {sent_damage}, history: {:x}",
         hash.finish()
     )
 }

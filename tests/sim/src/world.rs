@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use ballast_api::control::{ReplicaStatus, SnapshotRef};
 use ballast_api::{PoolId, ReplicaId, VolumeId};
+use ballast_replica::planted::RarePath;
 use ballast_rpc::Endpoint;
 use ballast_test_support::Rng;
 
@@ -223,6 +224,7 @@ impl World {
                 self.network.deliver(host, millis, || self.random.below(8) == 0);
             }
         }
+        assert!(!RarePath::StreamOutlivedPurge.was_reached(), "the log was purged under a replication stream");
         self.has_rebuilt |= self.rebuilding().is_some();
         if self.now % RECONCILE_MILLIS < millis {
             self.volumes.iter_mut().for_each(|volume| volume.review(&self.nodes, self.now));
