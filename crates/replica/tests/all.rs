@@ -12,6 +12,7 @@ mod all {
     mod limits;
     mod log_store;
     mod membership;
+    mod released;
     mod reverted;
     mod rewind;
     mod salvage;

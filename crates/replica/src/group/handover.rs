@@ -183,11 +183,12 @@ async fn step_down_for(
             group.members.iter().filter(|(id, other)| **id == to || (other.voter && reason == Reason::Requested));
         let silent = needed.find(|(_, other)| !other.in_contact).map(|(id, _)| *id);
         if let Some(last) = matched.filter(|last| silent.is_none() && last.index >= group.last) {
+            let own = Vote::new_committed(term, member.config().replica.0);
             let mut vote = VoteRequest::new(Vote::new(term + 1, to.0), Some(last));
-            vote.leadership_transfer = true;
+            vote.leadership_transfer_from = Some(own);
             if member.raft().vote(vote).await.map_err(|_| Error::Stopped)?.vote_granted {
-                let from = vote_to_wire(&Vote::new_committed(term, member.config().replica.0));
-                return Ok(TransferLeader { from: Some(from), to: to.0, last_log: Some(log_id_to_wire(&last)) });
+                let (from, last_log) = (Some(vote_to_wire(&own)), Some(log_id_to_wire(&last)));
+                return Ok(TransferLeader { from, to: to.0, last_log });
             }
         }
         match timeout_at(deadline, metrics.changed()).await {

@@ -29,6 +29,7 @@ use super::metrics::{group_view, has_settled};
 use super::owner::OwnerSlot;
 use super::quiet::Quiet;
 use super::recorder::Recorder;
+use super::step_down::step_down_when_removed;
 use super::verifier::Verifier;
 use super::write_pause::WritePause;
 use crate::model::codec::{decode_vote, log_id_of};
@@ -182,7 +183,7 @@ impl Member {
         let network = Network::new(volume, directory.clone(), transfers.clone(), &log, cloned);
         let acks = network.answered();
         let errors = network.errors();
-        let witness = network.witness();
+        let (witness, closing) = (network.witness(), network.closing());
         let (early, pacer, escalation) = (log.early_acks(), network.pacer(), network.escalation());
         let handover = HandoverState::new(network.mute_switch());
         let is_witness = config.replica.is_witness();
@@ -200,6 +201,7 @@ impl Member {
             .await
             .map_err(|e| MemberError::Start(e.to_string()))?;
         witness.attach(raft.metrics());
+        closing.attach(raft.server_metrics());
         directory.attach_group(raft.metrics());
         let watch = Watch {
             store: store.clone(),
@@ -209,8 +211,10 @@ impl Member {
             purge: signals.unreadable.clone(),
         };
         let purging = compact_log(volume, store.clone(), raft.clone(), transfers.clone(), signals);
+        let stepping_down = step_down_when_removed(raft.clone());
         let background = tokio::spawn(async move {
             tokio::select! {
+                () = stepping_down => {}
                 () = purging => {}
                 () = watch.run(), if !is_witness => {}
             }

@@ -10,7 +10,7 @@ use crate::model::types::{Config, MemberNode};
 
 /// Whether everything that earlier leaders acknowledged is applied. A leader's first entry follows
 /// all of it; an acknowledged probe alone does not prove it.
-pub(super) fn has_settled(metrics: &openraft::RaftMetrics<Config>) -> bool {
+pub(crate) fn has_settled(metrics: &openraft::RaftMetrics<Config>) -> bool {
     metrics.last_applied.is_some_and(|id| id.leader_id.term == metrics.current_term)
 }
 

@@ -22,6 +22,7 @@ pub mod salvage;
 mod scan;
 pub(crate) mod shedding;
 mod sizes;
+mod step_down;
 mod steward;
 mod succession;
 mod verifier;

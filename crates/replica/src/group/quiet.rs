@@ -21,13 +21,16 @@ use crate::transport::directory::Directory;
 pub(crate) struct Quiet {
     volume: VolumeId,
     raft: Raft,
+    /// A witness has no election timer, even while it is awake.
+    may_campaign: bool,
     /// Do not borrow the Raft metrics while holding this.
     idle: Mutex<Idle>,
 }
 
 impl Quiet {
     pub(crate) fn new(volume: VolumeId, raft: Raft) -> Arc<Self> {
-        Arc::new(Self { volume, raft, idle: Mutex::default() })
+        let may_campaign = raft.runtime_config().is_elect_enabled();
+        Arc::new(Self { volume, raft, may_campaign, idle: Mutex::default() })
     }
 
     /// The timers are switched under the lock, so that they always match the state.
@@ -36,7 +39,9 @@ impl Quiet {
         let was_quiet = idle.is_quiet();
         let result = change(&mut idle);
         if idle.is_quiet() != was_quiet {
-            self.raft.runtime_config().tick(was_quiet);
+            let timers = self.raft.runtime_config();
+            timers.tick(was_quiet);
+            timers.elect(was_quiet && self.may_campaign);
         }
         result
     }

@@ -148,7 +148,8 @@ async fn adopt_highest_vote(member: &Member, replies: &[(u64, SurveyReply)]) -> 
     // A vote for itself would make it a candidate.
     let node = if highest.node_id == member.config().replica.0 { u64::MAX } else { highest.node_id };
     let mut request = VoteRequest::new(Vote::new(highest.term, node), last_log(member.store()));
-    request.leadership_transfer = true;
+    // Naming the current vote overrides its lease.
+    request.leadership_transfer_from = member.raft().with_raft_state(|state| *state.vote_ref()).await.ok();
     member.raft().vote(request).await.is_ok() && has_adopted(member, highest).await
 }
 

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
-use openraft::{Config, SnapshotPolicy};
+use openraft::{Config, SnapshotPolicy, StepDownPolicy};
 
 /// The interval between a leader's heartbeats, until its group goes quiet (`model/idle.rs`).
 pub const HEARTBEAT_MS: u64 = 500;
@@ -74,7 +74,9 @@ pub fn config() -> Arc<Config> {
         // A leader that restarts must win an election, because another leader may hold the lease by
         // then.
         enable_leader_restore: Some(false),
-        backoff: "20ms 50ms 100ms ..500ms".to_owned(),
+        // See group/step_down.rs.
+        removed_leader_step_down: StepDownPolicy::Never,
+        backoff: Some("20ms 50ms 100ms ..500ms".to_owned()),
         ..Config::default()
     })
 }

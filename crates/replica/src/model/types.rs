@@ -4,7 +4,7 @@ use std::fmt;
 
 use ballast_api::PoolId;
 use openraft::impls::{BoxedErrorSource, InlineBatch, OneshotResponder, leader_id_adv};
-use openraft::{EntryPayload, OptionalSend, RaftTypeConfig};
+use openraft::{ChangeMembers, EntryPayload, OptionalSend, RaftTypeConfig};
 
 use super::runtime::ShardRuntime;
 use super::volume::{Command, Outcome};
@@ -41,7 +41,9 @@ impl RaftTypeConfig for Config {
     type Term = u64;
     type LeaderId = leader_id_adv::LeaderId<u64, u64>;
     type Vote = openraft::impls::Vote<Self::LeaderId>;
-    type Payload = EntryPayload<Command, u64, MemberNode>;
+    type Membership = Membership;
+    type MembershipEdit = ChangeMembers<u64, MemberNode>;
+    type Payload = EntryPayload<Command, Membership>;
     type Entry = openraft::impls::Entry<Self::LeaderId, Self::Payload>;
     type AsyncRuntime = ShardRuntime;
     type Responder<T>
@@ -66,9 +68,9 @@ pub type Entry = <Config as RaftTypeConfig>::Entry;
 /// The voters and learners of a group.
 pub type Membership = openraft::Membership<u64, MemberNode>;
 /// A membership, with the id of the log entry that introduced it.
-pub type StoredMembership = openraft::StoredMembership<LeaderId, u64, MemberNode>;
+pub type StoredMembership = openraft::StoredMembership<LeaderId, Membership>;
 /// The last log id and the membership of a Raft snapshot.
-pub type SnapshotMeta = openraft::storage::SnapshotMeta<LeaderId, u64, MemberNode>;
+pub type SnapshotMeta = openraft::storage::SnapshotMeta<LeaderId, Membership>;
 
 /// The number of salvages before a group reached `term`: the upper 32 bits of the term.
 pub fn generation(term: u64) -> u32 {

@@ -2,6 +2,7 @@
 //! follower that is behind the log.
 
 pub(crate) mod acks;
+pub(crate) mod closing;
 pub(crate) mod idle;
 pub mod network;
 pub(crate) mod pacer;

@@ -13,7 +13,7 @@ use ballast_pool::Replica;
 use futures_util::future::BoxFuture;
 use futures_util::stream::{self, BoxStream, Stream, StreamExt};
 use openraft::OptionalSend;
-use openraft::errors::{RPCError, Unreachable};
+use openraft::errors::{NetworkError, RPCError, Unreachable};
 use openraft::network::{
     Backoff, NetBackoff, NetStreamAppend, NetTransferLeader, NetVote, RPCOption, RaftNetworkFactory,
 };
@@ -21,6 +21,7 @@ use openraft::raft::{AppendEntriesRequest, TransferLeaderRequest, TransferLeader
 use tokio::sync::{Notify, watch};
 
 use super::acks::Acks;
+use super::closing::Closing;
 use super::pacer::Pacer;
 use super::pipeline::{
     self, AppendResult, Parts, Purge, accepts_leader, append_to_wire, bad_response, message, rpc_error,
@@ -39,6 +40,9 @@ use crate::transport::link::{Link, LinkError};
 use crate::transport::response;
 use crate::transport::throttle::Escalation;
 
+type Request = AppendEntriesRequest<Config>;
+type Responses = BoxStream<'static, AppendResult>;
+
 /// Creates the clients of one group.
 #[derive(Clone)]
 pub struct Network {
@@ -49,6 +53,7 @@ pub struct Network {
     acks: Acks,
     errors: ReplicationErrors,
     witness: Arc<Feed>,
+    closing: Closing,
     escalation: Arc<Escalation>,
     cloned: Option<Cloned>,
     /// See [`Network::rebuilding_after_growth`].
@@ -90,6 +95,7 @@ impl Network {
             acks,
             errors: ReplicationErrors::default(),
             witness: Arc::default(),
+            closing: Closing::default(),
             escalation: Arc::default(),
             cloned,
             growth: None,
@@ -130,6 +136,10 @@ impl Network {
         self.witness.clone()
     }
 
+    pub(crate) fn closing(&self) -> Closing {
+        self.closing.clone()
+    }
+
     pub(crate) fn errors(&self) -> ReplicationErrors {
         self.errors.clone()
     }
@@ -153,6 +163,10 @@ const OPEN_TIMEOUT: Duration = Duration::from_secs(2);
 struct NoConnection(ReplicaId);
 
 #[derive(Debug, thiserror::Error)]
+#[error("replica {0} did not respond within {1:?}")]
+struct NoResponse(ReplicaId, Duration);
+
+#[derive(Debug, thiserror::Error)]
 #[error("the volume is a clone or has grown; replica {0} will be rebuilt once the first log entries are purged")]
 struct NeedsRebuild(ReplicaId);
 
@@ -162,6 +176,8 @@ enum Withheld {
     Campaign,
     #[error("this leader is giving way to another")]
     Muted,
+    #[error("this replica no longer leads that member")]
+    Closed,
     #[error("this leader has lost part of its log, and is about to step down")]
     Reverted,
 }
@@ -239,72 +255,94 @@ impl Client {
         let link = self.link().map_err(rpc_error)?;
         link.call(self.network.volume, self.to, op).await.map_err(rpc_error)
     }
+
+    /// openraft waits for each call until it ends, and sends no other heartbeat meanwhile.
+    async fn in_time<T>(
+        &self,
+        option: &RPCOption,
+        call: impl Future<Output = Result<T, RPCError<Config>>>,
+    ) -> Result<T, RPCError<Config>> {
+        let late = |_| RPCError::Network(NetworkError::new(&NoResponse(self.to, option.hard_ttl())));
+        tokio::time::timeout(option.hard_ttl(), call).await.map_err(late)?
+    }
+
+    /// A heartbeat is a single message, so that it never waits behind a pipeline of payloads.
+    async fn send_heartbeat(&self, request: Request) -> AppendResult {
+        self.check_not_muted()?;
+        let message = message(&request);
+        let bytes = self.call(Op::Heartbeat(append_to_wire(request))).await?;
+        let response = response::decode_append(&bytes).map_err(bad_response)?;
+        if accepts_leader(&response) {
+            self.network.acks.note(self.to, message);
+        }
+        Ok(response.map_err(Into::into))
+    }
+
+    async fn open_pipeline(&self, input: BoxStream<'static, Request>) -> Result<Responses, RPCError<Config>> {
+        let mut input = if self.to.is_witness() { self.network.witness.clone().filter(input) } else { input };
+        let mut unreadable = self.network.unreadable.clone();
+        let first = tokio::select! {
+            biased;
+            first = input.next() => first,
+            () = pipeline::blocked_by_unreadable(&mut unreadable, None) => {
+                return Err(RPCError::Unreachable(Unreachable::new(&pipeline::TooFarBehind(self.to))));
+            }
+        };
+        let Some(first) = first else { return Ok(stream::empty().boxed()) };
+        self.check_not_muted()?;
+        let is_first = first.prev_log_id.is_none() && !first.entries.is_empty();
+        if is_first && let Some(cloned) = self.network.incomplete_log(self.to) {
+            cloned.purge.notify_one();
+            return Err(RPCError::Unreachable(Unreachable::new(&NeedsRebuild(self.to))));
+        }
+        let link = self.link().map_err(rpc_error)?;
+        // The wait is bounded because openraft purges no entry that this stream may read, and
+        // all volumes queue for the same connection.
+        let opened = tokio::time::timeout(OPEN_TIMEOUT, link.open_stream(self.network.volume, self.to)).await;
+        let opened = opened.map_err(|_| RPCError::Unreachable(Unreachable::new(&NoConnection(self.to))))?;
+        let (sender, receiver) = opened.map_err(rpc_error)?;
+        self.check_not_reverted()?;
+        let network = &self.network;
+        Ok(pipeline::responses(Parts {
+            volume: network.volume,
+            to: self.to,
+            first,
+            input,
+            sender,
+            receiver,
+            acks: network.acks.clone(),
+            pacer: network.pacer.clone(),
+            errors: network.errors.clone(),
+            appended: network.appended.clone(),
+            purging: network.purging.subscribe(),
+            unreadable,
+        }))
+    }
 }
 
 impl NetStreamAppend<Config> for Client {
     fn stream_append<'s, S>(
         &'s mut self,
-        mut input: S,
-        _option: RPCOption,
+        input: S,
+        option: RPCOption,
     ) -> BoxFuture<'s, Result<BoxStream<'s, AppendResult>, RPCError<Config>>>
     where
-        S: Stream<Item = AppendEntriesRequest<Config>> + OptionalSend + Unpin + 'static,
+        S: Stream<Item = Request> + OptionalSend + Unpin + 'static,
     {
+        let mut input = input.boxed();
         Box::pin(async move {
             if self.heartbeat {
-                // A single message; it must not wait behind a pipeline of payloads.
                 let Some(request) = input.next().await else { return Ok(stream::empty().boxed()) };
-                self.check_not_muted()?;
-                let message = message(&request);
-                let bytes = self.call(Op::Heartbeat(append_to_wire(request))).await?;
-                let response = response::decode_append(&bytes).map_err(bad_response)?;
-                if accepts_leader(&response) {
-                    self.network.acks.note(self.to, message);
-                }
+                let response = self.in_time(&option, self.send_heartbeat(request)).await?;
                 return Ok(stream::iter([Ok(response)]).boxed());
             }
-            let mut input =
-                if self.to.is_witness() { self.network.witness.clone().filter(input.boxed()) } else { input.boxed() };
-            // openraft's backoff runs inside the input stream, so take a request before anything
-            // can fail. Otherwise an unreachable peer would be retried without a pause.
-            let mut unreadable = self.network.unreadable.clone();
-            let first = tokio::select! {
+            let mut closed = Box::pin(self.network.closing.clone().closed(self.to));
+            let responses = tokio::select! {
                 biased;
-                first = input.next() => first,
-                () = pipeline::blocked_by_unreadable(&mut unreadable, None) => {
-                    return Err(RPCError::Unreachable(Unreachable::new(&pipeline::TooFarBehind(self.to))));
-                }
+                () = &mut closed => return Err(Withheld::Closed.into()),
+                opened = self.open_pipeline(input) => opened?,
             };
-            let Some(first) = first else { return Ok(stream::empty().boxed()) };
-            self.check_not_muted()?;
-            let is_first = first.prev_log_id.is_none() && !first.entries.is_empty();
-            if is_first && let Some(cloned) = self.network.incomplete_log(self.to) {
-                cloned.purge.notify_one();
-                return Err(RPCError::Unreachable(Unreachable::new(&NeedsRebuild(self.to))));
-            }
-            let link = self.link().map_err(rpc_error)?;
-            // The wait is bounded because openraft purges no entry that this stream may read, and
-            // all volumes queue for the same connection.
-            let opened = tokio::time::timeout(OPEN_TIMEOUT, link.open_stream(self.network.volume, self.to)).await;
-            let opened = opened.map_err(|_| RPCError::Unreachable(Unreachable::new(&NoConnection(self.to))))?;
-            let (sender, receiver) = opened.map_err(rpc_error)?;
-            self.check_not_reverted()?;
-            let network = &self.network;
-            Ok(pipeline::responses(Parts {
-                volume: network.volume,
-                to: self.to,
-                first,
-                input,
-                sender,
-                receiver,
-                acks: network.acks.clone(),
-                pacer: network.pacer.clone(),
-                errors: network.errors.clone(),
-                appended: network.appended.clone(),
-                purging: network.purging.subscribe(),
-                unreadable,
-                store: network.store.clone(),
-            }))
+            Ok(responses.take_until(closed).boxed())
         })
     }
 }
@@ -313,17 +351,17 @@ impl NetVote<Config> for Client {
     async fn vote(
         &mut self,
         rpc: VoteRequest<Config>,
-        _option: RPCOption,
+        option: RPCOption,
     ) -> Result<VoteResponse<Config>, RPCError<Config>> {
-        self.request_vote(Op::Vote(vote_request_to_wire(&rpc))).await
+        self.in_time(&option, self.request_vote(Op::Vote(vote_request_to_wire(&rpc)))).await
     }
 
     async fn pre_vote(
         &mut self,
         rpc: VoteRequest<Config>,
-        _option: RPCOption,
+        option: RPCOption,
     ) -> Result<VoteResponse<Config>, RPCError<Config>> {
-        self.request_vote(Op::PreVote(vote_request_to_wire(&rpc))).await
+        self.in_time(&option, self.request_vote(Op::PreVote(vote_request_to_wire(&rpc)))).await
     }
 }
 
@@ -331,7 +369,7 @@ fn vote_request_to_wire(rpc: &VoteRequest<Config>) -> wire::Vote {
     wire::Vote {
         vote: Some(vote_to_wire(&rpc.vote)),
         last_log: rpc.last_log_id.as_ref().map(log_id_to_wire),
-        leadership_transfer: rpc.leadership_transfer,
+        leadership_transfer: rpc.leadership_transfer_from.is_some(),
     }
 }
 
@@ -339,14 +377,14 @@ impl NetTransferLeader<Config> for Client {
     async fn transfer_leader(
         &mut self,
         req: TransferLeaderRequest<Config>,
-        _option: RPCOption,
+        option: RPCOption,
     ) -> Result<TransferLeaderResponse<Config>, RPCError<Config>> {
         let request = wire::TransferLeader {
             from: Some(vote_to_wire(req.from_leader())),
             to: *req.to_node_id(),
             last_log: req.last_log_id().map(log_id_to_wire),
         };
-        self.call(Op::TransferLeader(request)).await?;
+        self.in_time(&option, self.call(Op::TransferLeader(request))).await?;
         Ok(Ok(()))
     }
 }

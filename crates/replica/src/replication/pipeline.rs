@@ -6,7 +6,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ballast_api::{ReplicaId, VolumeId, replica as wire};
-use ballast_pool::Replica;
 use futures_util::stream::{self, BoxStream, Stream, StreamExt};
 use openraft::entry::RaftEntry;
 use openraft::errors::{NetworkError, RPCError, Unreachable};
@@ -53,7 +52,7 @@ pub struct Purge {
 pub(super) struct TooFarBehind(pub(super) ReplicaId);
 
 /// An append's result in openraft's form.
-pub(super) type AppendResult = Result<StreamAppendResult<Config>, RPCError<Config>>;
+pub(super) type AppendResult = Result<openraft::raft::AppendResult<Config>, RPCError<Config>>;
 
 /// The inputs of a pipeline.
 pub(super) struct Parts<S> {
@@ -72,7 +71,6 @@ pub(super) struct Parts<S> {
     pub purging: watch::Receiver<Purge>,
     /// See `LogStore::unreadable`.
     pub unreadable: watch::Receiver<u64>,
-    pub store: Replica,
 }
 
 /// Keeps up to [`IN_FLIGHT`] appends in flight and yields their responses in order. Ends with the
@@ -101,7 +99,6 @@ struct Pipeline<S> {
     matched: Option<u64>,
     purging: watch::Receiver<Purge>,
     unreadable: watch::Receiver<u64>,
-    store: Replica,
 }
 
 /// Sends the requests and yields the responses.
@@ -109,7 +106,7 @@ pub(super) fn responses<S>(parts: Parts<S>) -> BoxStream<'static, AppendResult>
 where
     S: Stream<Item = AppendEntriesRequest<Config>> + Unpin + Send + 'static,
 {
-    let Parts { volume, to, first, input, sender, receiver, acks, pacer, errors, appended, purging, unreadable, store } =
+    let Parts { volume, to, first, input, sender, receiver, acks, pacer, errors, appended, purging, unreadable } =
         parts;
     let pipeline = Pipeline {
         volume,
@@ -129,7 +126,6 @@ where
         delay: Box::pin(tokio::time::sleep(COMMIT_DELAY)),
         purging,
         unreadable,
-        store,
     };
     stream::unfold(pipeline, |mut pipeline| async move {
         let response = pipeline.next().await?;
@@ -172,7 +168,7 @@ impl<S: Stream<Item = AppendEntriesRequest<Config>> + Unpin + Send> Pipeline<S> 
                         let is_current = last.index >= *self.appended.borrow();
                         self.pacer.delivered(self.to, blocks.unwrap_or(0), is_current);
                     }
-                    return Some(response);
+                    return Some(response.map(|result| result.map_err(Into::into)));
                 }
                 request = next_of(&mut self.input), if can_send && !held => match request {
                     Some(request) => {
@@ -211,10 +207,6 @@ impl<S: Stream<Item = AppendEntriesRequest<Config>> + Unpin + Send> Pipeline<S> 
         if self.sent.is_some() {
             self.matched.get_or_insert(request.prev_log_id.map_or(0, |prev| prev.index));
             self.delay.as_mut().reset(Instant::now() + COMMIT_DELAY);
-        } else if request.prev_log_id.map(|prev| prev.index) < self.store.log_state().purged.map(|mark| mark.index) {
-            // openraft abandons a stream when a heartbeat finds the follower's log reverted, but does
-            // not stop it. Once its next entry is purged, it would send empty appends for ever.
-            self.input = None;
         }
         let (message, append) = (message(&request), append_to_wire(request));
         self.in_flight.push_back((message, append.entries.iter().map(|entry| entry.crcs.len() as u64).sum()));

@@ -12,14 +12,14 @@ use ballast_api::{PoolId, ReplicaId};
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{ChangeMembershipError, ClientWriteError, ForwardToLeader, RaftError};
 use openraft::raft::Precondition;
-use openraft::{ChangeMembers, ServerState};
+use openraft::{ChangeMembers, RaftMetrics, ServerState};
 use tokio::time::{Instant, timeout_at};
 use tonic::metadata::MetadataValue;
 use tonic::{Code, Status};
 
 use crate::group::handover::{self, Reason};
 use crate::group::member::{CONTACT, Member};
-use crate::group::metrics::group_view;
+use crate::group::metrics::{group_view, has_settled};
 use crate::group::removal::Removal;
 use crate::model::codec::log_id_of;
 use crate::model::membership::{GroupView, Plan, Refusal, check_voters};
@@ -195,6 +195,10 @@ async fn propose(member: &Member, change: Change, retain: bool, at: Option<LogId
     if member.raft().metrics().borrow_watched().membership_config.membership().get_node(&own).is_none() {
         return Err(not_leader(member, None));
     }
+    // openraft refuses a change until the leader has committed an entry of its own term. Two leaders could
+    // otherwise end one joint configuration on opposite sides.
+    let is_decided = |metrics: &RaftMetrics<Config>| has_settled(metrics) || !metrics.state.is_leader();
+    _ = member.raft().wait(Some(CONTACT)).metrics(is_decided, "the leader has committed an entry").await;
     tracing::info!(volume = %member.volume(), %change, "changing group membership");
     let raft = member.raft().clone();
     let unchanged = [Precondition::LastMembershipLogId { last_membership_log_id: at }];
@@ -243,6 +247,9 @@ fn status_of(member: &Member, error: ClientWriteError<Config>, retry: impl Fn(St
         ClientWriteError::PreconditionFailed(_)
         | ClientWriteError::ChangeMembershipError(ChangeMembershipError::InProgress(_)) => {
             retry("another membership change is in progress".to_owned())
+        }
+        ClientWriteError::ChangeMembershipError(ChangeMembershipError::UncommittedLeaderLog(_)) => {
+            retry("the new leader has not yet committed an entry".to_owned())
         }
         ClientWriteError::ChangeMembershipError(other) => Status::failed_precondition(other.to_string()),
     }

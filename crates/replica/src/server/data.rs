@@ -178,7 +178,9 @@ impl ReplicaService for DataService {
             && at.is_some_and(|at| member.store().log_mark(at.index) == Some(mark_of(&at)))
         {
             let commit = AppendEntriesRequest { vote, prev_log_id: at, entries: Vec::new(), leader_commit: at };
-            member.raft().append_entries(commit).await.map_err(|error| Status::unavailable(error.to_string()))?;
+            let committed = member.raft().append_entries(commit).await;
+            // If Raft rejects the sender here, it rejects the Raft snapshot too.
+            _ = committed.map_err(|error| Status::unavailable(error.to_string()))?;
         }
         let response = member
             .raft()

@@ -18,7 +18,6 @@ use futures_util::future::{OptionFuture, maybe_done};
 use futures_util::{FutureExt, Stream, StreamExt};
 use openraft::EntryPayload;
 use openraft::async_runtime::watch::WatchReceiver;
-use openraft::entry::RaftEntry;
 use openraft::raft::{AppendEntriesRequest, StreamAppendResult, TransferLeaderRequest, VoteRequest};
 use tokio::sync::mpsc;
 use tokio::sync::mpsc::error::TrySendError;
@@ -308,10 +307,8 @@ async fn append_entries(
     request: AppendEntriesRequest<Config>,
     _admission: Option<Admission>,
 ) -> Result<StreamAppendResult<Config>, Refusal> {
-    let prev = request.prev_log_id;
-    let last = request.entries.last().map(RaftEntry::log_id).or(prev);
-    let response = member.raft().append_entries(request).await;
-    Ok(response.map_err(|fatal| Refusal::Stopped(fatal.to_string()))?.into_stream_result(prev, last))
+    let result = member.raft().append_entries(request).await.map_err(|fatal| Refusal::Stopped(fatal.to_string()))?;
+    Ok(result.map_err(Into::into))
 }
 
 /// Keeps data away from a witness, and new entries and commits from a half-rebuilt replica.
@@ -418,11 +415,12 @@ async fn serve_single(members: &Members, reply: &Reply, op: Op) -> Result<Vec<u8
             heartbeat(&member, restrict(&member, decode_append(append)?)?).await.map(response::encode_append)
         }
         Op::Vote(vote) => {
-            let response = raft.vote(vote_request(vote)?).await.map_err(|e| stopped(e.to_string()))?;
+            let response = raft.vote(vote_request(&member, vote).await?).await.map_err(|e| stopped(e.to_string()))?;
             Ok(response::encode_vote(&response))
         }
         Op::PreVote(vote) => {
-            let response = raft.pre_vote(vote_request(vote)?).await.map_err(|e| stopped(e.to_string()))?;
+            let response =
+                raft.pre_vote(vote_request(&member, vote).await?).await.map_err(|e| stopped(e.to_string()))?;
             Ok(response::encode_vote(&response))
         }
         Op::TransferLeader(request) if ReplicaId(request.to).is_witness() => Err(Refusal::Witness),
@@ -468,9 +466,14 @@ async fn heartbeat(
     }
 }
 
-fn vote_request(vote: ballast_api::replica::Vote) -> Result<VoteRequest<Config>, DecodeError> {
-    let mut request = VoteRequest::new(vote_from_wire(vote.vote)?, vote.last_log.map(log_id_from_wire));
-    request.leadership_transfer = vote.leadership_transfer;
+/// A transfer overrides the lease of the leader that asked for it. The message does not name that leader, but its
+/// successor campaigns in the next term. So a delayed request cannot override the lease of a later leader.
+async fn vote_request(member: &Member, vote: ballast_api::replica::Vote) -> Result<VoteRequest<Config>, DecodeError> {
+    let mut request = VoteRequest::<Config>::new(vote_from_wire(vote.vote)?, vote.last_log.map(log_id_from_wire));
+    if vote.leadership_transfer {
+        let (own, term) = (member.raft().with_raft_state(|state| *state.vote_ref()).await, request.vote.leader_id.term);
+        request.leadership_transfer_from = own.ok().filter(|own| own.leader_id.term.checked_add(1) == Some(term));
+    }
     Ok(request)
 }
 

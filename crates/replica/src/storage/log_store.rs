@@ -21,7 +21,6 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use ballast_pool::{LogMark, LogRecord, PoolError, Replica};
-use futures_util::stream::{self, Stream};
 use openraft::OptionalSend;
 use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
 use tokio::sync::watch;
@@ -38,8 +37,8 @@ use crate::transport::repair::with_repair;
 /// enough that a slow follower never pins much memory.
 const REPLICATE_BYTES: usize = 1 << 20;
 
-/// Entries read at a time for the state machine. A replica that is catching up may have tens of
-/// thousands to apply.
+/// Entries read for the state machine under one hold of the pool's lock. A replica that is catching up may have tens
+/// of thousands to apply.
 const CHUNK_ENTRIES: usize = 1024;
 
 /// How long entries wait for a full rebuild to be installed. The pool then refuses them and the
@@ -236,31 +235,12 @@ impl RaftLogReader<Config> for LogStore {
         if first > start {
             crate::model::planted::RarePath::StreamOutlivedPurge.reach();
         }
-        // A stream to a follower whose log has reverted may outlive a purge. It must not skip entries.
+        // openraft purges nothing that a stream may read. Even so, a stream must never skip entries.
         if first > start || start >= end {
             return Ok(Vec::new());
         }
         let records = self.read_for_follower(start, end).await.map_err(to_io)?;
         records.into_iter().map(|record| entry_of(record).map_err(io::Error::other)).collect()
-    }
-
-    async fn entries_stream<RB>(&mut self, range: RB) -> impl Stream<Item = Result<Entry, io::Error>> + OptionalSend
-    where
-        RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
-    {
-        let (mut next, end) = self.bounds(&range);
-        let mut chunk = Vec::new().into_iter();
-        stream::iter(std::iter::from_fn(move || {
-            if chunk.len() == 0 && next < end {
-                // An error ends the stream.
-                let start = std::mem::replace(&mut next, end);
-                match self.read_chunk(start, end) {
-                    Ok(entries) => chunk = entries.into_iter(),
-                    Err(error) => return Some(Err(error)),
-                }
-            }
-            chunk.next().inspect(|entry| next = entry.log_id.index + 1).map(Ok)
-        }))
     }
 
     async fn read_vote(&mut self) -> Result<Option<Vote>, io::Error> {

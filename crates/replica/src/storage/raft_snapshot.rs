@@ -3,10 +3,10 @@
 use ballast_pool::{Installer, Replica};
 use bytes::Bytes;
 
-use crate::model::types::{LeaderId, MemberNode};
+use crate::model::types::{LeaderId, Membership};
 
 /// A Raft snapshot: a log position, a membership and the data to rebuild a replica from.
-pub type Snapshot = openraft::storage::Snapshot<LeaderId, u64, MemberNode, RebuildData>;
+pub type Snapshot = openraft::storage::Snapshot<LeaderId, Membership, RebuildData>;
 
 /// The data of a Raft snapshot: a volume's contents, as the source or the result of a rebuild.
 pub enum RebuildData {

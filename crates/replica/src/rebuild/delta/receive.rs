@@ -4,7 +4,7 @@ use ballast_api::replica::{BeginPassReply, BeginPassRequest, RebuildSegment, Wri
 use ballast_pool::rebuild::{RebuildError, Receiver};
 use ballast_pool::{PoolError, Replica, SpaceLimit};
 use bytes::Bytes;
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
+use openraft::raft::{AppendEntriesRequest, AppendError};
 use tokio::sync::Mutex;
 use tonic::Status;
 
@@ -84,9 +84,9 @@ impl Incoming {
         };
         let done = |vote| BeginPassReply { done: Some(vote_to_wire(&vote)), ..BeginPassReply::default() };
         match raft.append_entries(probe).await.map_err(stopped)? {
-            AppendEntriesResponse::Conflict => {}
-            AppendEntriesResponse::HigherVote(higher) => return Ok(done(higher)),
-            _ => return Ok(done(vote)),
+            Err(AppendError::Conflict { .. }) => {}
+            Err(AppendError::HigherVote(higher)) => return Ok(done(higher)),
+            Ok(_) => return Ok(done(vote)),
         }
         if !store.is_rebuilding() {
             // The rebuild discards the log, which may hold the last good copy of a block.
@@ -94,7 +94,8 @@ impl Incoming {
             if proven.is_some() {
                 let commit =
                     AppendEntriesRequest { vote, prev_log_id: proven, entries: Vec::new(), leader_commit: proven };
-                raft.append_entries(commit).await.map_err(stopped)?;
+                // If Raft rejects this, the check below fails.
+                _ = raft.append_entries(commit).await.map_err(stopped)?;
             }
             let committed = store.committed().map(|mark| mark.index).min(store.log_state().durable);
             if store.applied().map(|mark| mark.index) < committed.max(proven.map(|id| id.index)) {
