@@ -9,4 +9,4 @@ cd "$(dirname "$0")/.."
 export PATH=$PATH:${CARGO_HOME:-$HOME/.cargo}/bin:$PWD/target/tools
 export KILL_SECONDS=${KILL_SECONDS:-1800}
 cargo build --release -p ballast
-exec cargo test --release -p ballast-tests --test kill_test -- answered_writes_survive_kills
+exec cargo test --release -p ballast-tests --test system -- kill_test::answered_writes_survive_kills

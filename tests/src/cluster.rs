@@ -99,6 +99,8 @@ pub struct Cluster {
     supervisor: Option<Child>,
     /// A standby volume, for whose target [`Self::wait_whole`] does not wait.
     pub unserved: Option<&'static str>,
+    /// The program of `ballast up`, if it is not the binary under test.
+    pub program: Option<PathBuf>,
 }
 
 impl Cluster {
@@ -111,7 +113,7 @@ impl Cluster {
 
     /// A cluster that has not been started yet.
     pub fn stopped(options: Options) -> Result<Self> {
-        Ok(Self { options, dir: scratch::directory()?, supervisor: None, unserved: None })
+        Ok(Self { options, dir: scratch::directory()?, supervisor: None, unserved: None, program: None })
     }
 
     /// The data directory.
@@ -152,7 +154,7 @@ impl Cluster {
 
     /// The `ballast up` command of this cluster.
     pub fn up_command(&self) -> Result<Command> {
-        let binary = tools::ballast()?;
+        let binary = self.program.clone().map_or_else(tools::ballast, Ok)?;
         let mut command = match &self.options.network {
             Some(network) => {
                 let mut command = process::bound("ip");

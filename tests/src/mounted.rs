@@ -19,15 +19,22 @@ use crate::tools;
 /// Set in a process that has its own namespace already.
 const IN_NAMESPACE_VAR: &str = "BALLAST_TEST_MOUNTS";
 
-/// Re-executes this process in a private mount namespace. Call it first. Without root it does nothing, and [`lacking`]
-/// then gives the reason to skip.
+/// Re-executes this process in a private mount namespace. Call it first. If the process may not create one, this does
+/// nothing, and [`lacking`] then gives the reason to skip.
 pub fn in_own_namespace() -> Result<()> {
-    if std::env::var_os(IN_NAMESPACE_VAR).is_some() || tools::not_root().is_some() {
+    let can_unshare =
+        || Command::new("unshare").args(["--mount", "true"]).output().is_ok_and(|run| run.status.success());
+    if has_own_namespace() || !can_unshare() {
         return Ok(());
     }
     let mut command = Command::new("unshare");
     command.args(["--mount", "--propagation", "private", "--"]).arg(std::env::current_exe()?);
     Err(command.args(std::env::args_os().skip(1)).env(IN_NAMESPACE_VAR, "1").exec()).context("cannot run unshare")
+}
+
+/// Whether [`in_own_namespace`] has given this process a mount namespace.
+pub fn has_own_namespace() -> bool {
+    std::env::var_os(IN_NAMESPACE_VAR).is_some()
 }
 
 /// The reason to skip, if this host cannot mount volumes.
@@ -48,6 +55,7 @@ pub fn lacking() -> Option<String> {
     let device = |path: &str, what: &str| (!Path::new(path).exists()).then(|| format!("no {path} here ({what})"));
     tools::missing(&programs)
         .or_else(tools::not_root)
+        .or_else(|| (!has_own_namespace()).then(|| "cannot create a mount namespace".to_owned()))
         .or_else(|| {
             tools::qemu("qemu-nbd").is_none().then(|| "no qemu that knows iSCSI (scripts/install-tools.sh)".into())
         })

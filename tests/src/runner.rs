@@ -27,6 +27,9 @@ pub type TestResult = anyhow::Result<Outcome>;
 /// One test: its name and its function.
 pub type Test = (&'static str, fn() -> TestResult);
 
+/// A name, and the tests that it prefixes.
+pub type Suite = (&'static str, &'static [Test]);
+
 /// Text that is shown only when the running test fails (the tails of logs).
 static EVIDENCE: Mutex<Vec<String>> = Mutex::new(Vec::new());
 
@@ -38,7 +41,7 @@ pub fn leave_evidence(text: String) {
 }
 
 /// The running test's name and deadline.
-static RUNNING: Mutex<Option<(&'static str, Instant)>> = Mutex::new(None);
+static RUNNING: Mutex<Option<(String, Instant)>> = Mutex::new(None);
 
 /// Extends the running test's deadline, for tests with a configurable duration.
 pub fn allow(extension: Duration) {
@@ -52,8 +55,8 @@ fn watchdog() {
     loop {
         std::thread::sleep(Duration::from_secs(1));
         let running = RUNNING.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some((name, deadline)) = *running
-            && Instant::now() > deadline
+        if let Some((name, deadline)) = &*running
+            && Instant::now() > *deadline
         {
             println!("\ntest {name} ... FAILED: timed out after {} s plus any extension", TEST_TIMEOUT.as_secs());
             println!("\nfailures:\n    {name}\n\ntest result: FAILED. 0 passed; 1 failed; the others did not run\n");
@@ -78,8 +81,9 @@ struct Running {
 }
 
 impl Running {
-    fn start(name: &'static str) -> Self {
-        *RUNNING.lock().unwrap_or_else(PoisonError::into_inner) = Some((name, Instant::now() + TEST_TIMEOUT));
+    fn start(name: &str) -> Self {
+        *RUNNING.lock().unwrap_or_else(PoisonError::into_inner) =
+            Some((name.to_owned(), Instant::now() + TEST_TIMEOUT));
         Self { failed: false }
     }
 }
@@ -94,7 +98,7 @@ impl Drop for Running {
     }
 }
 
-fn run_one((name, function): Test) -> Result<Completion, Failed> {
+fn run_one(name: &str, function: fn() -> TestResult) -> Result<Completion, Failed> {
     let (mut running, started) = (Running::start(name), Instant::now());
     match function() {
         Ok(Outcome::Passed) => {
@@ -139,13 +143,43 @@ fn arguments(trials: &[Trial]) -> Arguments {
     Arguments { skip, exact: true, test_threads: Some(1), quiet: false, format: None, ..parsed }
 }
 
+/// The tests of a program, and which of them its command line selects.
+pub struct Selection {
+    trials: Vec<Trial>,
+    arguments: Arguments,
+}
+
+impl Selection {
+    /// Names each test `suite::test`.
+    pub fn of_suites(suites: &[Suite]) -> Self {
+        let named = |&(suite, tests): &Suite| tests.iter().map(move |&(name, test)| (format!("{suite}::{name}"), test));
+        Self::new(suites.iter().flat_map(named))
+    }
+
+    fn new(tests: impl Iterator<Item = (String, fn() -> TestResult)>) -> Self {
+        let trial = |(name, test): (String, _)| Trial::ignorable_test(name.clone(), move || run_one(&name, test));
+        let trials: Vec<_> = tests.map(trial).collect();
+        Self { arguments: arguments(&trials), trials }
+    }
+
+    /// Whether a test of this suite will run.
+    pub fn runs_suite(&self, suite: &str) -> bool {
+        let is_in_suite = |trial: &&Trial| trial.name().split_once("::").is_some_and(|(name, _)| name == suite);
+        !self.arguments.list
+            && self.trials.iter().filter(is_in_suite).any(|trial| !self.arguments.is_filtered_out(trial))
+    }
+
+    /// Runs the selected tests. Fails if any of them fails.
+    pub fn run(self) -> ExitCode {
+        if !self.arguments.list {
+            crate::scratch::sweep();
+            std::thread::spawn(watchdog);
+        }
+        libtest_mimic::run(&self.arguments, self.trials).exit_code()
+    }
+}
+
 /// Runs the tests that the command line selects. Fails if any of them fails.
 pub fn main(tests: &[Test]) -> ExitCode {
-    let trials: Vec<_> = tests.iter().map(|&test| Trial::ignorable_test(test.0, move || run_one(test))).collect();
-    let arguments = arguments(&trials);
-    if !arguments.list {
-        crate::scratch::sweep();
-        std::thread::spawn(watchdog);
-    }
-    libtest_mimic::run(&arguments, trials).exit_code()
+    Selection::new(tests.iter().map(|&(name, test)| (name.to_owned(), test))).run()
 }

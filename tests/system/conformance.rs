@@ -4,13 +4,12 @@
 use std::fs;
 use std::net::SocketAddr;
 use std::path::Path;
-use std::process::ExitCode;
 
 use anyhow::{Context, Result, ensure};
 use ballast_tests::cluster::{Cluster, Options, iqn};
 use ballast_tests::conformance::{Report, TOOL, Tool, Verdict};
 use ballast_tests::data_digest::{Counts, DataDigests};
-use ballast_tests::runner::{self, Outcome, TestResult};
+use ballast_tests::runner::{Outcome, Test, TestResult};
 use ballast_tests::{initiator, scratch, skip_if, tools};
 
 const VOLUME: &str = "conformance";
@@ -30,15 +29,13 @@ const DIGESTS_AT_LEAST: u64 = 10_000;
 const WRONG: [(&str, &str, &str); 1] =
     [("GetLBAStatus", "UnmapSingle", "lba offset in first descriptor does not \" \"match request.")];
 
-fn main() -> ExitCode {
-    runner::main(&[
-        (
-            "all_suites_pass_while_the_target_is_killed_between_them",
-            all_suites_pass_while_the_target_is_killed_between_them,
-        ),
-        ("all_suites_pass_with_chap_and_digests", all_suites_pass_with_chap_and_digests),
-    ])
-}
+pub(crate) const TESTS: &[Test] = &[
+    (
+        "all_suites_pass_while_the_target_is_killed_between_them",
+        all_suites_pass_while_the_target_is_killed_between_them,
+    ),
+    ("all_suites_pass_with_chap_and_digests", all_suites_pass_with_chap_and_digests),
+];
 
 fn lacking() -> Option<String> {
     tools::missing(&[TOOL, "iscsi-inq", "iscsi-ls"])

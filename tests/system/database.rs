@@ -5,7 +5,7 @@
 //! power is honest ([`Mounted::cut`]): the initiator dies first, so what only caches knew is gone. The first test shows that.
 
 use std::fs::{self, File};
-use std::process::{Child, ExitCode};
+use std::process::Child;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
@@ -15,7 +15,7 @@ use ballast_tests::injection::Campaign;
 use ballast_tests::mariadb::{self, Ledger, Server};
 use ballast_tests::mounted::{self, Kind, Mounted};
 use ballast_tests::process::{self, WAIT_TIMEOUT};
-use ballast_tests::runner::{self, Outcome, TestResult};
+use ballast_tests::runner::{Outcome, Test, TestResult};
 use ballast_tests::tgt::Tgt;
 use ballast_tests::{skip_if, tools};
 
@@ -23,16 +23,10 @@ const VOLUME: &str = "database";
 const TABLES: u32 = 2;
 const ROWS: u32 = 2000;
 
-fn main() -> ExitCode {
-    if let Err(error) = mounted::in_own_namespace() {
-        eprintln!("{error:#}");
-        return ExitCode::FAILURE;
-    }
-    runner::main(&[
-        ("rows_that_were_not_flushed_are_missed", rows_that_were_not_flushed_are_missed),
-        ("answered_rows_survive_kills_and_power_loss", answered_rows_survive_kills_and_power_loss),
-    ])
-}
+pub(crate) const TESTS: &[Test] = &[
+    ("rows_that_were_not_flushed_are_missed", rows_that_were_not_flushed_are_missed),
+    ("answered_rows_survive_kills_and_power_loss", answered_rows_survive_kills_and_power_loss),
+];
 
 /// A server that leaves its log to the page cache would lose nothing by `kill -9`, but by a loss of power; and the comparison
 /// tells. On a foreign target, so that it says something of the test only.

@@ -4,7 +4,6 @@
 //! the file systems to the target is `src/mounted.rs`; the first test shows on a foreign target that it withstands a kill.
 
 use std::os::unix::fs::FileExt;
-use std::process::ExitCode;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::Duration;
@@ -15,23 +14,17 @@ use ballast_tests::disk::Disk;
 use ballast_tests::injection::Campaign;
 use ballast_tests::mounted::{self, Kind, Mounted};
 use ballast_tests::process::{self, WAIT_TIMEOUT};
-use ballast_tests::runner::{self, Outcome, TestResult};
+use ballast_tests::runner::{Outcome, Test, TestResult};
 use ballast_tests::tgt::Tgt;
 use ballast_tests::{skip_if, tools};
 use serde::Deserialize;
 
 const VOLUMES: [(&str, Kind); 2] = [("journal", Kind::Ext4), ("extents", Kind::Xfs)];
 
-fn main() -> ExitCode {
-    if let Err(error) = mounted::in_own_namespace() {
-        eprintln!("{error:#}");
-        return ExitCode::FAILURE;
-    }
-    runner::main(&[
-        ("the_way_withstands_a_killed_foreign_target", the_way_withstands_a_killed_foreign_target),
-        ("files_survive_kills", files_survive_kills),
-    ])
-}
+pub(crate) const TESTS: &[Test] = &[
+    ("the_way_withstands_a_killed_foreign_target", the_way_withstands_a_killed_foreign_target),
+    ("files_survive_kills", files_survive_kills),
+];
 
 /// What one or more runs of fio came to.
 #[derive(Default)]

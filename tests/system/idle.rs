@@ -1,12 +1,11 @@
 //! What fifty idle volumes cost: next to nothing, since hundreds of volumes on one pool are the normal case.
 
-use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 use ballast_tests::cluster::{Cluster, Options};
 use ballast_tests::process;
-use ballast_tests::runner::{self, Outcome, TestResult};
+use ballast_tests::runner::{Outcome, Test, TestResult};
 
 const VOLUMES: usize = 50;
 const WINDOW: Duration = Duration::from_secs(20);
@@ -14,9 +13,7 @@ const WINDOW: Duration = Duration::from_secs(20);
 const WAKINGS_BOUND: u64 = 800;
 const RESIDENT_BOUND: u64 = 184 << 20;
 
-fn main() -> ExitCode {
-    runner::main(&[("fifty_idle_volumes_cost_little", fifty_idle_volumes_cost_little)])
-}
+pub(crate) const TESTS: &[Test] = &[("fifty_idle_volumes_cost_little", fifty_idle_volumes_cost_little)];
 
 fn cpu(pids: &[u32]) -> Result<Duration> {
     pids.iter().map(|&pid| process::cpu_time(pid)).sum()

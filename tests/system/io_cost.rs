@@ -1,11 +1,10 @@
 //! Bounds the task polls, allocations and copies of a 4 KiB I/O at depth 1, over all server processes.
 
-use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use anyhow::ensure;
 use ballast_tests::cost::{Cost, Meter};
-use ballast_tests::runner::{self, Outcome, TestResult};
+use ballast_tests::runner::{Outcome, Test, TestResult};
 use ballast_tests::{skip_if, tools};
 
 const WRITE: Cost = Cost { polls: 40.0, allocations: 140.0, copied_kib: 64.0 };
@@ -16,9 +15,7 @@ const ROUNDS: u32 = 10;
 const SLOW_IO: Duration = Duration::from_millis(6);
 const TMPFS: rustix::fs::FsWord = 0x0102_1994;
 
-fn main() -> ExitCode {
-    runner::main(&[("small_io_stays_within_its_budget", small_io_stays_within_its_budget)])
-}
+pub(crate) const TESTS: &[Test] = &[("small_io_stays_within_its_budget", small_io_stays_within_its_budget)];
 
 fn small_io_stays_within_its_budget() -> TestResult {
     skip_if!(tools::missing_for_own());

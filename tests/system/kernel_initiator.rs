@@ -5,13 +5,12 @@
 use std::fs;
 use std::net::SocketAddr;
 use std::path::Path;
-use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use ballast_tests::cluster::{Cluster, Options, iqn};
 use ballast_tests::process::{Signal, WAIT_TIMEOUT, run, signal, wait_until};
-use ballast_tests::runner::{self, Outcome, TestResult};
+use ballast_tests::runner::{Outcome, Test, TestResult};
 use ballast_tests::tgt::Tgt;
 use ballast_tests::uml::{self, Guest, Network};
 use ballast_tests::{skip_if, tools};
@@ -21,14 +20,12 @@ const GUEST: &str = include_str!("kernel_initiator.sh");
 /// No write may take as long when the target was killed, in seconds.
 const TOO_LONG: f64 = 10.0;
 
-fn main() -> ExitCode {
-    runner::main(&[
-        ("the_guest_works_on_a_foreign_target", the_guest_works_on_a_foreign_target),
-        ("file_systems_survive_killed_leaders_and_targets", file_systems_survive_killed_leaders_and_targets),
-        ("two_paths_survive_killed_targets_and_a_cut_cable", two_paths_survive_killed_targets_and_a_cut_cable),
-        ("a_target_that_stands_by_takes_over", a_target_that_stands_by_takes_over),
-    ])
-}
+pub(crate) const TESTS: &[Test] = &[
+    ("the_guest_works_on_a_foreign_target", the_guest_works_on_a_foreign_target),
+    ("file_systems_survive_killed_leaders_and_targets", file_systems_survive_killed_leaders_and_targets),
+    ("two_paths_survive_killed_targets_and_a_cut_cable", two_paths_survive_killed_targets_and_a_cut_cable),
+    ("a_target_that_stands_by_takes_over", a_target_that_stands_by_takes_over),
+];
 
 /// Why these tests cannot run here, if they cannot.
 fn lacking() -> Option<String> {

@@ -2,14 +2,14 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::{Command, ExitCode};
+use std::process::Command;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
 use ballast_api::{Frontend, nvme};
 use ballast_tests::cluster::{Cluster, Options};
 use ballast_tests::process::{Signal, WAIT_TIMEOUT, run, run_any, signal, wait_until};
-use ballast_tests::runner::{self, Outcome, TestResult};
+use ballast_tests::runner::{Outcome, Test, TestResult};
 use ballast_tests::targets::{Pair, Target};
 use ballast_tests::uml::{self, Guest, Network};
 use ballast_tests::{scratch, skip_if, tools};
@@ -18,14 +18,12 @@ const GUEST: &str = include_str!("kernel_nvme.sh");
 const HOST_NQN: &str = "nqn.2016-09.io.ballast.tests:guest";
 const VOLUME: &str = "v";
 
-fn main() -> ExitCode {
-    runner::main(&[
-        ("the_test_client_works_with_the_kernels_target", the_test_client_works_with_the_kernels_target),
-        ("ext4_survives_growth_a_reset_and_a_killed_target", ext4_survives_growth_a_reset_and_a_killed_target),
-        ("only_a_host_with_the_right_keys_connects", only_a_host_with_the_right_keys_connects),
-        ("targets_hand_a_volume_over_under_load", targets_hand_a_volume_over_under_load),
-    ])
-}
+pub(crate) const TESTS: &[Test] = &[
+    ("the_test_client_works_with_the_kernels_target", the_test_client_works_with_the_kernels_target),
+    ("ext4_survives_growth_a_reset_and_a_killed_target", ext4_survives_growth_a_reset_and_a_killed_target),
+    ("only_a_host_with_the_right_keys_connects", only_a_host_with_the_right_keys_connects),
+    ("targets_hand_a_volume_over_under_load", targets_hand_a_volume_over_under_load),
+];
 
 fn modules() -> Result<String> {
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../scripts/uml-nvme.sh");

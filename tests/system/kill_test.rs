@@ -3,25 +3,22 @@
 //! `KILL_SECONDS` (60) says for how long, `KILL_SEED` which order (`src/injection.rs`).
 
 use std::collections::BTreeMap;
-use std::process::ExitCode;
 
 use anyhow::{Context, ensure};
 use ballast_tests::cluster::{Cluster, Options};
 use ballast_tests::injection::{Campaign, ProcessFault};
 use ballast_tests::load::{CheckedLoad, LoadOptions, Report, verify_again};
 use ballast_tests::process::WAIT_TIMEOUT;
-use ballast_tests::runner::{self, Outcome, TestResult};
+use ballast_tests::runner::{Outcome, Test, TestResult};
 use ballast_tests::{skip_if, tools};
 
 const SPAN: u64 = 128 << 20;
 const VOLUME: &str = "battered";
 
-fn main() -> ExitCode {
-    runner::main(&[
-        ("answered_writes_survive_kills", answered_writes_survive_kills),
-        ("a_foreign_write_is_noticed", a_foreign_write_is_noticed),
-    ])
-}
+pub(crate) const TESTS: &[Test] = &[
+    ("answered_writes_survive_kills", answered_writes_survive_kills),
+    ("a_foreign_write_is_noticed", a_foreign_write_is_noticed),
+];
 
 /// Where the replicas stand, and whether what is wrong stays wrong (data is gone) or was only seen (a stale read).
 fn diagnose(cluster: &Cluster, mut load: CheckedLoad) -> String {

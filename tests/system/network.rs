@@ -1,24 +1,21 @@
 //! A volume under a checked load over TCP, with faulty links and slow disks.
 
-use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use ballast_tests::lan::{Fault, Lan, TARGET};
 use ballast_tests::load::{CheckedLoad, LoadOptions};
 use ballast_tests::process::WAIT_TIMEOUT;
-use ballast_tests::runner::{self, Outcome, TestResult};
+use ballast_tests::runner::{Outcome, Test, TestResult};
 use ballast_tests::skip_if;
 
 /// More commands than can be in flight.
 const PROGRESS: u64 = 200;
 
-fn main() -> ExitCode {
-    runner::main(&[
-        ("io_continues_beside_each_partial_network_fault", io_continues_beside_each_partial_network_fault),
-        ("the_leader_leaves_a_slow_disk", the_leader_leaves_a_slow_disk),
-    ])
-}
+pub(crate) const TESTS: &[Test] = &[
+    ("io_continues_beside_each_partial_network_fault", io_continues_beside_each_partial_network_fault),
+    ("the_leader_leaves_a_slow_disk", the_leader_leaves_a_slow_disk),
+];
 
 fn load(lan: &Lan) -> Result<CheckedLoad> {
     CheckedLoad::start(&LoadOptions { depth: 4, ..LoadOptions::new(lan.url(), 1, 16 << 20, lan.scratch()) })

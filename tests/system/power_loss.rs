@@ -5,13 +5,12 @@
 
 use std::fs::{self, File};
 use std::path::Path;
-use std::process::ExitCode;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, Result};
 use ballast_test_support::Rng;
 use ballast_tests::process::WAIT_TIMEOUT;
-use ballast_tests::runner::{self, Outcome, TestResult};
+use ballast_tests::runner::{Outcome, Test, TestResult};
 use ballast_tests::uml::{self, Guest, Network};
 use ballast_tests::{scratch, skip_if, tools};
 
@@ -19,12 +18,10 @@ use ballast_tests::{scratch, skip_if, tools};
 const ROUNDS: u64 = 4;
 const DISK_BYTES: u64 = 512 << 20;
 
-fn main() -> ExitCode {
-    runner::main(&[
-        ("durable_writes_survive_on_a_block_device", durable_writes_survive_on_a_block_device),
-        ("durable_writes_survive_in_a_file", durable_writes_survive_in_a_file),
-    ])
-}
+pub(crate) const TESTS: &[Test] = &[
+    ("durable_writes_survive_on_a_block_device", durable_writes_survive_on_a_block_device),
+    ("durable_writes_survive_in_a_file", durable_writes_survive_in_a_file),
+];
 
 fn durable_writes_survive_on_a_block_device() -> TestResult {
     survive("", "/dev/ubdb")

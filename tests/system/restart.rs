@@ -2,7 +2,6 @@
 
 use std::fs;
 use std::path::PathBuf;
-use std::process::ExitCode;
 
 use anyhow::{Context as _, Result, ensure};
 use ballast_test_support::Rng;
@@ -10,22 +9,20 @@ use ballast_tests::cluster::{Cluster, Options, iqn};
 use ballast_tests::initiator;
 use ballast_tests::load::{CheckedLoad, LoadOptions};
 use ballast_tests::process::{self, Signal, WAIT_TIMEOUT};
-use ballast_tests::runner::{self, Outcome, TestResult};
+use ballast_tests::runner::{Outcome, Test, TestResult};
 use ballast_tests::status::Volume;
 use ballast_tests::{skip_if, tools};
 
 const MIB: usize = 1 << 20;
 
-fn main() -> ExitCode {
-    runner::main(&[
-        ("data_survives_a_clean_stop", data_survives_a_clean_stop),
-        ("a_load_survives_requests_to_log_out", a_load_survives_requests_to_log_out),
-        ("a_lost_registry_is_rebuilt", a_lost_registry_is_rebuilt),
-        ("a_second_up_is_refused", a_second_up_is_refused),
-        ("volumes_come_and_go", volumes_come_and_go),
-        ("a_pool_grows_in_use", a_pool_grows_in_use),
-    ])
-}
+pub(crate) const TESTS: &[Test] = &[
+    ("data_survives_a_clean_stop", data_survives_a_clean_stop),
+    ("a_load_survives_requests_to_log_out", a_load_survives_requests_to_log_out),
+    ("a_lost_registry_is_rebuilt", a_lost_registry_is_rebuilt),
+    ("a_second_up_is_refused", a_second_up_is_refused),
+    ("volumes_come_and_go", volumes_come_and_go),
+    ("a_pool_grows_in_use", a_pool_grows_in_use),
+];
 
 fn lacking() -> Option<String> {
     let no_qemu =

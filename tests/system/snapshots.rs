@@ -3,21 +3,18 @@
 use std::fs::File;
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
-use std::process::ExitCode;
 
 use anyhow::{Result, bail, ensure};
 use ballast_test_support::Rng;
 use ballast_tests::cluster::{Cluster, Options};
 use ballast_tests::process::{self, WAIT_TIMEOUT};
-use ballast_tests::runner::{self, Outcome, TestResult};
+use ballast_tests::runner::{Outcome, Test, TestResult};
 use ballast_tests::{initiator, skip_if, tools};
 
 const MIB: usize = 1 << 20;
 const SIZE: usize = 48 * MIB;
 
-fn main() -> ExitCode {
-    runner::main(&[("a_volume_keeps_what_its_snapshots_and_clones_had", snapshots_and_clones)])
-}
+pub(crate) const TESTS: &[Test] = &[("a_volume_keeps_what_its_snapshots_and_clones_had", snapshots_and_clones)];
 
 /// An image that differs from the one before in some places only.
 fn next_image(directory: &Path, image: &mut [u8], seed: u64) -> Result<PathBuf> {

@@ -3,14 +3,13 @@
 
 use std::fs::File;
 use std::os::unix::fs::FileExt;
-use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use ballast_tests::data_digest::DataDigests;
 use ballast_tests::load::{CheckedLoad, LoadOptions, verify_again};
 use ballast_tests::process::WAIT_TIMEOUT;
-use ballast_tests::runner::{self, Outcome, TestResult};
+use ballast_tests::runner::{Outcome, Test, TestResult};
 use ballast_tests::skip_if;
 use ballast_tests::tgt::Tgt;
 use ballast_tests::{bench, tools};
@@ -18,14 +17,12 @@ use ballast_tests::{bench, tools};
 const SPAN: u64 = 64 << 20;
 const SECTOR: u64 = 512;
 
-fn main() -> ExitCode {
-    runner::main(&[
-        ("checked_load_survives_the_death_of_its_target", checked_load_survives_the_death_of_its_target),
-        ("checked_load_finds_what_was_damaged", checked_load_finds_what_was_damaged),
-        ("bench_counts_what_it_does", bench_counts_what_it_does),
-        ("data_digests_of_the_relay_are_those_of_others", data_digests_of_the_relay_are_those_of_others),
-    ])
-}
+pub(crate) const TESTS: &[Test] = &[
+    ("checked_load_survives_the_death_of_its_target", checked_load_survives_the_death_of_its_target),
+    ("checked_load_finds_what_was_damaged", checked_load_finds_what_was_damaged),
+    ("bench_counts_what_it_does", bench_counts_what_it_does),
+    ("data_digests_of_the_relay_are_those_of_others", data_digests_of_the_relay_are_those_of_others),
+];
 
 fn lacking() -> Option<String> {
     tools::missing(&["tgtd", "tgtadm"]).or_else(tools::missing_for_own).or_else(tools::not_root)

@@ -3,7 +3,7 @@
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
-use std::process::{Command, ExitCode};
+use std::process::Command;
 
 use anyhow::{Result, ensure};
 use ballast_test_support::Rng;
@@ -11,18 +11,16 @@ use ballast_tests::cluster::{Cluster, Options, iqn};
 use ballast_tests::disk;
 use ballast_tests::initiator;
 use ballast_tests::process::{self, WAIT_TIMEOUT};
-use ballast_tests::runner::{self, Outcome, TestResult};
+use ballast_tests::runner::{Outcome, Test, TestResult};
 use ballast_tests::{skip_if, tools};
 
 const MIB: u64 = 1 << 20;
 
-fn main() -> ExitCode {
-    runner::main(&[
-        ("initiators_see_the_volume", initiators_see_the_volume),
-        ("a_file_system_survives_every_death", a_file_system_survives_every_death),
-        ("a_volume_outlives_a_disk", a_volume_outlives_a_disk),
-    ])
-}
+pub(crate) const TESTS: &[Test] = &[
+    ("initiators_see_the_volume", initiators_see_the_volume),
+    ("a_file_system_survives_every_death", a_file_system_survives_every_death),
+    ("a_volume_outlives_a_disk", a_volume_outlives_a_disk),
+];
 
 fn lacking() -> Option<String> {
     let no_qemu =

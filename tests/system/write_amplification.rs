@@ -1,13 +1,12 @@
 //! Bytes written to each device per byte written by the user: every block is written once.
 
-use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use ballast_tests::bench;
 use ballast_tests::cluster::{Cluster, Options};
 use ballast_tests::process::{self, WAIT_TIMEOUT};
-use ballast_tests::runner::{self, Outcome, TestResult};
+use ballast_tests::runner::{Outcome, Test, TestResult};
 use ballast_tests::status::Pool;
 use ballast_tests::{skip_if, tools};
 
@@ -19,9 +18,7 @@ const VOLUME: &str = "filled";
 const BOUND_DEPTH_32: f64 = 1.25;
 const BOUND_DEPTH_1: f64 = 2.2;
 
-fn main() -> ExitCode {
-    runner::main(&[("every_block_is_written_once", every_block_is_written_once)])
-}
+pub(crate) const TESTS: &[Test] = &[("every_block_is_written_once", every_block_is_written_once)];
 
 /// What one pool has written so far.
 struct Written {

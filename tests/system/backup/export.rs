@@ -10,7 +10,7 @@ use ballast_tests::process::{self, WAIT_TIMEOUT};
 use ballast_tests::runner::{Outcome, TestResult};
 use ballast_tests::skip_if;
 
-use crate::rig::{MIB, Model, kill, missing_initiator, snapshots, volume};
+use super::rig::{MIB, Model, kill, missing_initiator, snapshots, volume};
 
 /// An export that waits for its reader, and the first byte of its image.
 fn stalled(cluster: &Cluster) -> Result<(Child, u8)> {

@@ -10,7 +10,7 @@ use ballast_tests::process::{self, WAIT_TIMEOUT};
 use ballast_tests::runner::{Outcome, TestResult};
 use ballast_tests::{initiator, skip_if, tools};
 
-use crate::rig::{MIB, Model, kill, missing_initiator, volume};
+use super::rig::{MIB, Model, kill, missing_initiator, volume};
 
 fn refuses(cluster: &Cluster, name: &str, file: &Path, expected: &str) -> Result<()> {
     let mut command = cluster.ballast(&["volume", "import", name, &file.to_string_lossy()])?;

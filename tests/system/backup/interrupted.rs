@@ -9,7 +9,7 @@ use ballast_tests::process::WAIT_TIMEOUT;
 use ballast_tests::runner::{self, TestResult};
 use ballast_tests::skip_if;
 
-use crate::rig::{MIB, Model, S3, kill, setting, snapshots, with_s3};
+use super::rig::{MIB, Model, S3, kill, setting, snapshots, with_s3};
 
 const SIZE: usize = 128 * MIB;
 /// More than a backup reads before its first pack is stored.

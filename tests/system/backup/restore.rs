@@ -8,7 +8,7 @@ use ballast_tests::cluster::{Cluster, Options};
 use ballast_tests::initiator;
 use ballast_tests::process::{self, WAIT_TIMEOUT};
 
-use crate::rig::{MIB, Model, Repository, S3, kill, volume};
+use super::rig::{MIB, Model, Repository, S3, kill, volume};
 
 const SIZE: usize = 24 * MIB;
 /// The data in a full pack.

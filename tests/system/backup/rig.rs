@@ -14,7 +14,7 @@ use ballast_tests::runner::{Outcome, TestResult};
 use ballast_tests::{initiator, skip_if, tools};
 use serde_json::Value;
 
-use crate::gate::Gate;
+use super::gate::Gate;
 
 pub(crate) const MIB: usize = 1 << 20;
 const BLOCK: usize = 4096;

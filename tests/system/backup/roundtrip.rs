@@ -5,7 +5,7 @@ use std::fs;
 use anyhow::{Result, ensure};
 use ballast_tests::cluster::{Cluster, Options};
 
-use crate::rig::{MIB, Model, Repository, S3, names, snapshots, volume};
+use super::rig::{MIB, Model, Repository, S3, names, snapshots, volume};
 
 pub(crate) fn backups_outlive_their_cluster(s3: &mut S3<'_>) -> Result<()> {
     let repository = s3.repository("roundtrip");

@@ -1,6 +1,7 @@
 //! Two local instances that share only a directory.
 
 use std::fs;
+use std::process::Command;
 
 use anyhow::ensure;
 use ballast_tests::cluster::{Cluster, Options};
@@ -9,7 +10,8 @@ use ballast_tests::runner::{Outcome, TestResult};
 use ballast_tests::standby::{Worker, now_ms, reported_ms, wait_for_backup, wait_past};
 use ballast_tests::{initiator, skip_if};
 
-use crate::rig::{MIB, Model, Repository, missing_initiator, volume};
+use super::rig::{MIB, Model, Repository, missing_initiator, volume};
+use crate::support::expect_patterns;
 
 pub(crate) fn is_promoted_without_its_repository() -> TestResult {
     skip_if!(missing_initiator());
@@ -68,5 +70,31 @@ pub(crate) fn is_promoted_without_its_repository() -> TestResult {
     earlier.expect(&site, "copy")?;
     model.expect(&site, "copy-drill")?;
     blank.expect(&site, "disk")?;
+    Ok(Outcome::Passed)
+}
+
+/// `tests/fixtures/write-standby.sh` wrote the site and the repository.
+pub(crate) fn of_f3a4345_follows_and_is_promoted() -> TestResult {
+    skip_if!(missing_initiator());
+    let mut site = Cluster::stopped(Options { pools: 1, replicas: 1, pool_size: "128Mi", ..Options::default() })?;
+    let archive = concat!(env!("CARGO_MANIFEST_DIR"), "/fixtures/standby-f3a4345.tar.xz");
+    process::run(Command::new("tar").args(["-xf", archive, "-C"]).arg(site.scratch()), WAIT_TIMEOUT)?;
+    site.unserved = Some("copy");
+    site.up()?;
+    let repository = Repository::directory(&site.scratch().join("repository"));
+    let command = |line: &str| repository.ballast(&site, &line.split(' ').collect::<Vec<_>>());
+    let written_ms = fs::read_to_string(site.scratch().join("written-ms"))?.trim().parse()?;
+
+    process::run(&mut command("standby drill copy")?, WAIT_TIMEOUT)?;
+    expect_patterns(&site.url("copy-drill"), &[1, 2, 1, 0])?;
+    // One standby goes on from its own state, and a new one starts from the checkpoint.
+    for name in ["copy", "new"] {
+        let follow = command(&format!("standby follow {name}=disk --replicas 1"))?;
+        let follower = [Worker::start(&follow, site.scratch().join("worker.log"))?];
+        wait_past(&site, name, written_ms, &follower)?;
+        drop(follower);
+        process::run(&mut command(&format!("standby promote {name} --yes"))?, WAIT_TIMEOUT)?;
+        expect_patterns(&site.url(name), &[1, 2, 0, 3])?;
+    }
     Ok(Outcome::Passed)
 }

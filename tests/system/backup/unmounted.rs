@@ -6,7 +6,7 @@ use anyhow::ensure;
 use ballast_tests::cluster::{Cluster, Options};
 use ballast_tests::runner::{Outcome, TestResult};
 
-use crate::rig::Repository;
+use super::rig::Repository;
 
 pub(crate) fn a_missing_repository_is_replaced_only_on_request() -> TestResult {
     let cluster = Cluster::start(Options::with_volumes(&[("disk", "1Mi"), ("other", "1Mi")]))?;

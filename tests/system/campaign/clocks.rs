@@ -7,7 +7,7 @@ use std::process::Command;
 
 use anyhow::Result;
 
-use crate::preload::preload;
+use super::preload::preload;
 
 /// In seconds: less and more than a rewind window, in both directions.
 pub(crate) const ERRORS: [i64; 6] = [-86_400, -300, -4, 4, 300, 86_400];

@@ -7,8 +7,8 @@ use ballast_tests::process::{Signal, alive, signal};
 use ballast_tests::status::Status;
 use ballast_tests::targets::Pair;
 
-use crate::disks::Disks;
-use crate::network::Network;
+use super::disks::Disks;
+use super::network::Network;
 
 /// It leaves writes in the cache for a power loss to find, and keeps the load from taking all cores.
 pub(crate) const NORMAL_FLUSH: Duration = Duration::from_millis(5);

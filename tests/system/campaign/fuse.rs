@@ -9,7 +9,7 @@ use fuser::{
     WriteFlags,
 };
 
-use crate::disks::Disks;
+use super::disks::Disks;
 
 const TTL: Duration = Duration::from_secs(3600);
 const FIRST_INODE: u64 = 2;

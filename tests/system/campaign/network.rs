@@ -18,7 +18,7 @@ use tokio::net::{TcpListener, TcpStream, UnixStream};
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::{Notify, watch};
 
-use crate::preload::preload;
+use super::preload::preload;
 
 /// The numbers of the sending and the receiving pool.
 type Direction = (usize, usize);

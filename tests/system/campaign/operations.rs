@@ -4,8 +4,8 @@ use anyhow::{Context as _, Result, ensure};
 use ballast_api::Frontend;
 use ballast_test_support::Rng;
 
-use crate::rig::{Contents, Rig};
-use crate::{standby, undo};
+use super::rig::{Contents, Rig};
+use super::{standby, undo};
 
 /// It starts with the load running, and may leave it paused.
 type Operation = fn(&mut Rig, &mut Rng) -> Result<()>;

@@ -19,12 +19,12 @@ use ballast_tests::targets::Pair;
 use ballast_tests::tools;
 use fuser::BackgroundSession;
 
-use crate::clocks::Clocks;
-use crate::coverage::Handovers;
-use crate::disks::{Disks, Media};
-use crate::faults::{Fault, Injector, NORMAL_FLUSH};
-use crate::fuse::{PoolDirectory, file_name};
-use crate::network::Network;
+use super::clocks::Clocks;
+use super::coverage::Handovers;
+use super::disks::{Disks, Media};
+use super::faults::{Fault, Injector, NORMAL_FLUSH};
+use super::fuse::{PoolDirectory, file_name};
+use super::network::Network;
 
 /// The disks of each pool, and the legs of each mirror.
 const POOLS: [(u64, u64); 4] = [(1, 1), (2, 1), (2, 2), (1, 1)];

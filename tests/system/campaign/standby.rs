@@ -10,7 +10,7 @@ use ballast_test_support::Rng;
 use ballast_tests::standby::{Worker, now_ms, reported_ms, wait_for_backup, wait_past};
 use ballast_tests::tools;
 
-use crate::rig::Rig;
+use super::rig::Rig;
 
 fn start(rig: &mut Rig, line: &str) -> Result<()> {
     let worker = Worker::start(&rig.command(line)?, rig.cluster.scratch().join("workers.log"))?;

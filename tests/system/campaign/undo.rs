@@ -9,9 +9,9 @@ use ballast_test_support::Rng;
 use ballast_tests::process::{self, WAIT_TIMEOUT as TIMEOUT};
 use serde_json::Value;
 
-use crate::clocks::ERRORS;
-use crate::operations::{create, keep, some_snapshot};
-use crate::rig::{Contents, Rig};
+use super::clocks::ERRORS;
+use super::operations::{create, keep, some_snapshot};
+use super::rig::{Contents, Rig};
 
 /// A second in the middle of a time without writes.
 fn quiet_second() -> Result<u64> {

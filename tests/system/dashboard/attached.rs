@@ -9,8 +9,8 @@ use ballast_tests::process::{self, WAIT_TIMEOUT};
 use ballast_tests::runner::{Outcome, TestResult};
 use ballast_tests::{skip_if, tools};
 
-use crate::background::Background;
-use crate::browser::{self, Browser};
+use super::background::Background;
+use super::browser::{self, Browser};
 use crate::support::{ballast, refused};
 
 /// Also a valid file name. Parsed as HTML, it would create an element of class `injected`.

@@ -11,7 +11,7 @@ use ballast_tests::{scratch, tools};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use crate::background::Background;
+use super::background::Background;
 
 /// No name resolves, and Chromium's own network services are off. With a pipe it ends when chromedriver does.
 const FLAGS: [&str; 12] = [

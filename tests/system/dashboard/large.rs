@@ -5,8 +5,8 @@ use ballast_tests::cluster::Cluster;
 use ballast_tests::runner::{Outcome, TestResult};
 use ballast_tests::skip_if;
 
-use crate::attached::{MARKUP, attach, expect_stale, small};
-use crate::browser::{self, Browser};
+use super::attached::{MARKUP, attach, expect_stale, small};
+use super::browser::{self, Browser};
 
 /// WebDriver's codes of two keys.
 const TAB: &str = "\u{e004}";

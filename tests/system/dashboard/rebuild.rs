@@ -10,8 +10,8 @@ use ballast_tests::runner::{Outcome, TestResult};
 use ballast_tests::{bench, skip_if, tools};
 use serde_json::Value;
 
-use crate::background::Background;
-use crate::browser::{self, Browser};
+use super::background::Background;
+use super::browser::{self, Browser};
 use crate::support::{plug_in, unplug, wait_status};
 
 const POOL: &str = "pool-2";

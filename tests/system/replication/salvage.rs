@@ -10,7 +10,7 @@ use ballast_tests::process::{self, WAIT_TIMEOUT};
 use ballast_tests::runner::{Outcome, TestResult};
 use ballast_tests::{skip_if, tools};
 
-use crate::repair::corrupt_map;
+use super::repair::corrupt_map;
 use crate::support::{
     Degraded, ballast, io, no_qemu, plug_in, pool_with, refused, replica, start, unplug, wait_status,
 };

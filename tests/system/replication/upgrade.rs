@@ -9,12 +9,7 @@ use ballast_tests::process::{self, WAIT_TIMEOUT};
 use ballast_tests::runner::{Outcome, TestResult};
 use ballast_tests::{initiator, skip_if};
 
-use crate::support::{ballast, image_in, io, no_qemu, plug_in, unplug, wait_status};
-
-/// Checks the pattern of each MiB.
-fn expect(image: &str, patterns: &[u8]) -> Result<()> {
-    (0..).zip(patterns).try_for_each(|(mib, pattern)| io(image, &format!("read -P {pattern}"), mib..mib + 1))
-}
+use crate::support::{ballast, expect_patterns, image_in, io, no_qemu, plug_in, unplug, wait_status};
 
 pub(crate) fn pools_of_format_5_open() -> TestResult {
     pools_open(5)
@@ -28,13 +23,17 @@ pub(crate) fn pools_of_format_7_open() -> TestResult {
     pools_open(7)
 }
 
+pub(crate) fn pools_of_format_8_open() -> TestResult {
+    pools_open(8)
+}
+
 /// A clone is refused while any replica has a larger size for the snapshot than the leader.
 fn expect_repaired_snapshot(cluster: &Cluster) -> Result<()> {
     let has_its_size = || {
         let is_cloned = ballast(cluster, "volume clone grown small check").is_ok();
         let is_right = is_cloned
             && initiator::capacity(&cluster.url("check")).is_ok_and(|bytes| bytes == 8 << 20)
-            && expect(&cluster.url("check"), &[8, 0]).is_ok();
+            && expect_patterns(&cluster.url("check"), &[8, 0]).is_ok();
         _ = ballast(cluster, "volume delete check --yes");
         is_right
     };
@@ -56,7 +55,7 @@ fn pools_open(format: u8) -> TestResult {
     for (volume, patterns) in
         [("v", [1, 2, 0, 1, 4]), ("copy", [3, 1, 1, 1, 0]), ("later", [1, 1, 1, 1, 0]), ("pair", [7, 0, 0, 0, 0])]
     {
-        expect(&cluster.url(volume), &patterns)?;
+        expect_patterns(&cluster.url(volume), &patterns)?;
     }
     let status = wait_status(&cluster, "the two-replica volume has a witness", |status| {
         status["volumes"].as_array().into_iter().flatten().all(|volume| volume["tolerated_losses"] == 1)
@@ -71,7 +70,7 @@ fn pools_open(format: u8) -> TestResult {
     plug_in(&cluster, "pool-2")?;
     cluster.wait_whole(WAIT_TIMEOUT)?;
     ballast(&cluster, "volume verify v")?;
-    expect(&image_in(&mut cluster, "pool-2", "v")?, &[1, 2, 0, 5, 5, 5, 5, 0])?;
+    expect_patterns(&image_in(&mut cluster, "pool-2", "v")?, &[1, 2, 0, 5, 5, 5, 5, 0])?;
     cluster.inspect_pools()?;
     Ok(Outcome::Passed)
 }

@@ -8,7 +8,7 @@ use ballast_tests::process::{self, Signal, WAIT_TIMEOUT};
 use ballast_tests::tools;
 use serde_json::Value;
 
-use crate::rig::{MIB, Model, Session, disk, refuses, snapshot_names, volume};
+use super::rig::{MIB, Model, Session, disk, refuses, snapshot_names, volume};
 
 /// Passes while the clone has any data.
 const HAS_DATA: &str = r#"ballast volume export "$BALLAST_REWIND_CLONE" - | tr -d '\0' | cksum | grep -v ' 0$'"#;

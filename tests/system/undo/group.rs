@@ -13,7 +13,7 @@ use ballast_tests::cluster::{Cluster, Options};
 use ballast_tests::process::{self, Signal, WAIT_TIMEOUT};
 use ballast_tests::{runner, tools};
 
-use crate::rig::{Session, refuses, snapshot_names, snapshots, volume};
+use super::rig::{Session, refuses, snapshot_names, snapshots, volume};
 
 const VOLUMES: [&str; 2] = ["even", "odd"];
 const DEFAULT_GROUPS: u64 = 9;

@@ -9,7 +9,7 @@ use ballast_tests::cluster::{Cluster, Options};
 use ballast_tests::process::{self, Signal, WAIT_TIMEOUT};
 use ballast_tests::{initiator, tools};
 
-use crate::rig::{MIB, Model, Session, disk, refuses, snapshot_names, volume, wait_unused};
+use super::rig::{MIB, Model, Session, disk, refuses, snapshot_names, volume, wait_unused};
 
 /// Waits for the next second to begin and to be in the history, and returns it.
 fn next_second(cluster: &Cluster) -> Result<u64> {

@@ -21,40 +21,24 @@ mod standby;
 mod undo;
 
 use std::env;
-use std::os::unix::process::CommandExt as _;
 use std::path::Path;
-use std::process::{Command, ExitCode};
 use std::time::Instant;
 
 use anyhow::{Context as _, ensure};
 use ballast_api::Frontend;
 use ballast_test_support::Rng;
 use ballast_tests::injection::Campaign;
-use ballast_tests::runner::{self, Outcome, TestResult};
-use ballast_tests::{skip_if, tools};
+use ballast_tests::runner::{Outcome, Test, TestResult};
+use ballast_tests::{mounted, skip_if, tools};
 
-use crate::operations::{CHANGE_PROTOCOL, OPERATIONS};
-use crate::rig::Rig;
+use self::operations::{CHANGE_PROTOCOL, OPERATIONS};
+use self::rig::Rig;
 
-/// Set once the process has its own mount namespace, with which its mounts end.
-const UNSHARED: &str = "CAMPAIGN_UNSHARED";
-
-fn main() -> ExitCode {
-    let can_unshare =
-        || Command::new("unshare").args(["--mount", "true"]).output().is_ok_and(|run| run.status.success());
-    if env::var_os(UNSHARED).is_none() && can_unshare() {
-        eprintln!(
-            "cannot run unshare: {}",
-            Command::new("unshare").arg("--mount").args(env::args_os()).env(UNSHARED, "1").exec()
-        );
-        return ExitCode::FAILURE;
-    }
-    runner::main(&[("commands_during_faults_lose_no_block", commands_during_faults_lose_no_block)])
-}
+pub(crate) const TESTS: &[Test] = &[("commands_during_faults_lose_no_block", commands_during_faults_lose_no_block)];
 
 fn commands_during_faults_lose_no_block() -> TestResult {
     skip_if!(tools::missing_for_own());
-    let can_mount = env::var_os(UNSHARED).is_some() && Path::new("/dev/fuse").exists();
+    let can_mount = mounted::has_own_namespace() && Path::new("/dev/fuse").exists();
     skip_if!((!can_mount).then(|| String::from("needs root and /dev/fuse")));
     let mut campaign = Campaign::from_environment("CAMPAIGN", 120)?;
     let fixed = env::var("CAMPAIGN_PROTOCOL").ok().map(|name| name.parse::<Frontend>());

@@ -1,4 +1,4 @@
-//! Commands and faults that the replication tests share. The volume under test is named `v`.
+//! Commands and faults that several suites share. The volume under test is named `v`.
 
 use std::fs;
 use std::ops::Range;
@@ -35,6 +35,11 @@ pub(crate) fn io(image: &str, command: &str, range: Range<u64>) -> Result<()> {
     let said = [output.stdout, output.stderr].concat();
     ensure!(output.status.success(), "{command}: {:.300}", String::from_utf8_lossy(&said));
     Ok(())
+}
+
+/// Checks the pattern of each MiB.
+pub(crate) fn expect_patterns(image: &str, patterns: &[u8]) -> Result<()> {
+    (0..).zip(patterns).try_for_each(|(mib, pattern)| io(image, &format!("read -P {pattern}"), mib..mib + 1))
 }
 
 /// Waits until the JSON status satisfies `condition`, and returns that status.

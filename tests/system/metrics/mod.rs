@@ -5,25 +5,23 @@ mod prometheus;
 use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::net::{SocketAddr, TcpListener};
-use std::process::{Child, ExitCode, Stdio};
+use std::process::{Child, Stdio};
 
 use anyhow::{Context, Result, ensure};
 use ballast_tests::cluster::{Cluster, Options};
 use ballast_tests::process::{self, Signal, WAIT_TIMEOUT};
-use ballast_tests::runner::{self, Outcome, TestResult};
+use ballast_tests::runner::{Outcome, Test, TestResult};
 use ballast_tests::{skip_if, tools};
 
-use crate::prometheus::{Prometheus, get};
+use self::prometheus::{Prometheus, get};
 
 const TARGET_PORT: u16 = 19_500;
 const FIRST_POOL_PORT: u16 = 19_510;
 
-fn main() -> ExitCode {
-    runner::main(&[
-        ("prometheus_sees_io_a_lost_pool_and_a_rebuild", prometheus_sees_io_a_lost_pool_and_a_rebuild),
-        ("a_port_in_use_does_not_stop_io", a_port_in_use_does_not_stop_io),
-    ])
-}
+pub(crate) const TESTS: &[Test] = &[
+    ("prometheus_sees_io_a_lost_pool_and_a_rebuild", prometheus_sees_io_a_lost_pool_and_a_rebuild),
+    ("a_port_in_use_does_not_stop_io", a_port_in_use_does_not_stop_io),
+];
 
 /// A child that gets SIGTERM when it is dropped.
 struct Background(Child);
