@@ -16,8 +16,9 @@ if skips system; then tier=crates without+=,iscsi; fi
 # The test tools download while the compiler works.
 install_tools --for run
 start "test tools" scripts/install-tools.sh --for core --skip="$without"
-check build cargo test --locked --workspace --tests --no-run || finish
+check build cargo test --locked --workspace --tests --no-run --timings || finish
+tests/lib/slowest-crates.py
 follow "test tools" || { failed=1; finish; }
 suite tests tests/nextest.sh $tier
-suite "documentation tests" cargo test --locked --workspace --doc --no-fail-fast --quiet
+suite "documentation tests" tests/doctests.sh
 finish

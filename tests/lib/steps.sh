@@ -4,14 +4,14 @@
 #   check NAME COMMAND...      one result, from the exit status
 #   suite NAME COMMAND...      the counts of the command's last summary line
 #   start NAME COMMAND...      a suite that runs in the background until `collect NAME`
-#   finish                     prints "N passed, N failed, N skipped" and exits
+#   finish                     prints the time of each step, then "N passed, N failed, N skipped" and exits
 
 export PATH=${CARGO_HOME:-$HOME/.cargo}/bin:$PWD/target/tools:$PATH
 # Each tier ends a minute early, which leaves time to stop its processes.
 readonly DEADLINE=$((EPOCHSECONDS + ${LIMIT_MINUTES:-85} * 60 - 60))
 logs=$(mktemp -d "${TMPDIR:-/tmp}/ballast-tests.XXXXXX")
-declare -A running=() started=()
-passed=0 failed=0 skipped=0
+declare -A running=()
+passed=0 failed=0 skipped=0 times=()
 
 stop_steps() {
   trap '' INT TERM
@@ -24,17 +24,21 @@ trap 'exit 130' INT TERM
 
 log_of() { echo "$logs/${1//[^a-zA-Z0-9]/_}"; } # name
 
+# Runs a command and appends its elapsed, user and system seconds to a file. After a signal it waits for the command.
+# shellcheck disable=SC2016 # The inner shell expands these.
+readonly TIMED='trap : INT TERM; TIMEFORMAT="%0R %0U %0S"; { time "$@" 2>&3 3>&-; } 3>&2 2>>"$0"'
+
 start() { # name command...
   local left=$((DEADLINE - EPOCHSECONDS)) log
   log=$(log_of "$1")
   : >"$log"
   # `timeout` passes a signal on to all that the command started.
-  timeout --kill-after=60 $((left > 0 ? left : 1)) "${@:2}" >>"$log" 2>&1 </dev/null &
-  running[$1]=$! started[$1]=$SECONDS
+  timeout --kill-after=60 $((left > 0 ? left : 1)) bash -c "$TIMED" "$log.time" "${@:2}" >>"$log" 2>&1 </dev/null &
+  running[$1]=$!
 }
 
 follow() { # name: shows the step's output until it ends, and returns its status
-  local status=0 printer
+  local status=0 printer elapsed user system
   echo "== $1"
   tail --lines +1 --follow --sleep-interval 0.1 --pid "${running[$1]}" "$(log_of "$1")" &
   printer=$!
@@ -42,7 +46,10 @@ follow() { # name: shows the step's output until it ends, and returns its status
   wait "$printer"
   unset "running[$1]"
   [ $status != 124 ] || echo "out of time: LIMIT_MINUTES=${LIMIT_MINUTES:-85}"
-  if [ $status = 0 ]; then echo "== $1: $((SECONDS - started[$1])) s"; else echo "== $1 FAILED"; fi
+  if read -r elapsed user system < <(grep -sxE '[0-9]+ [0-9]+ [0-9]+' "$(log_of "$1").time" | tail -n 1); then
+    times+=("$(printf '%7d s %7d s  %s' "$elapsed" $((user + system)) "$1")")
+  fi
+  if [ $status = 0 ]; then echo "== $1: ${elapsed:-?} s"; else echo "== $1 FAILED"; fi
   return $status
 }
 
@@ -82,6 +89,10 @@ install_tools() { # argument of scripts/install-tools.sh...
 }
 
 finish() {
+  echo
+  printf '%9s %9s  %s\n' elapsed CPU step
+  printf '%s\n' "${times[@]}"
+  printf '%7d s %9s  %s\n' $SECONDS '' "all of $0"
   echo
   echo "$passed passed, $failed failed, $skipped skipped"
   [ $failed = 0 ] && [ $passed -gt 0 ]

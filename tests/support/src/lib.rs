@@ -4,7 +4,9 @@ mod minio;
 mod rng;
 mod s3;
 mod seaweedfs;
+mod seeds;
 
 pub use minio::Minio;
 pub use rng::Rng;
 pub use seaweedfs::SeaweedFs;
+pub use seeds::seed_share;

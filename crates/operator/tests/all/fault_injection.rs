@@ -5,7 +5,7 @@ use std::time::Duration;
 use ballast_api::k8s::claim::StoragePoolClaim;
 use ballast_api::k8s::volume::CStorVolume;
 use ballast_apisim::Fault;
-use ballast_test_support::Rng;
+use ballast_test_support::{Rng, seed_share};
 
 use crate::support::{Cluster, NAMESPACE};
 
@@ -49,7 +49,7 @@ async fn volume_creation_survives_an_operator_kill_at_every_request() {
 
 #[tokio::test(start_paused = true)]
 async fn random_volume_operations_converge_despite_repeated_operator_kills() {
-    for seed in 1..=4 {
+    for seed in 1..=seed_share(4) {
         let mut rng = Rng::new(seed);
         let mut cluster = Cluster::new(seed, 4);
         cluster.claim("cstor-pool", 4);
@@ -111,7 +111,7 @@ async fn random_volume_operations_converge_despite_repeated_operator_kills() {
 
 #[tokio::test(start_paused = true)]
 async fn volumes_converge_despite_api_errors_and_lost_watch_events() {
-    for seed in 9..15 {
+    for seed in 9..9 + seed_share(6) {
         let mut cluster = Cluster::new(seed, 4);
         cluster.sim.fault(Fault::random(10).status(409).from("operator-1"));
         cluster.sim.fault(Fault::random(5).status(500).applied().from("operator-1"));

@@ -9,6 +9,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use ballast_pool::sim::{SimDisks, SimFault};
 use ballast_pool::*;
+use ballast_test_support::seed_share;
 
 use crate::support::workload::{BLOCKS, Workload, options};
 use crate::support::*;
@@ -219,7 +220,7 @@ fn every_crash_point_of_mirrors_recovers_and_the_legs_agree() {
 fn crash_points(sides: u8, seeds: u64, every: usize) {
     let seeds: Vec<u64> = match setting("CRASH_SEED") {
         Some(seed) => vec![seed],
-        None => (0..setting("CRASH_SEEDS").unwrap_or(seeds)).collect(),
+        None => (0..setting("CRASH_SEEDS").unwrap_or(seed_share(seeds))).collect(),
     };
     let (mut points, mut moved, mut violations) = (0, 0, Vec::new());
     for seed in &seeds {

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use ballast_pool::sim::SimDisks;
 use ballast_pool::*;
+use ballast_test_support::seed_share;
 
 use crate::support::workload::{Workload, options};
 use crate::support::*;
@@ -82,7 +83,7 @@ fn create_replica(pool: &Pool) -> Replica {
 #[test]
 fn blocks_that_recovery_needs_are_never_discarded() {
     let (mut points, mut discarded) = (0, [0; 4]);
-    for seed in 0..8 {
+    for seed in 0..seed_share(8).max(4) {
         let (more, bytes) = run(seed);
         points += more;
         discarded[seed as usize % 4] += bytes;

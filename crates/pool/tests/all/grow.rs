@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use ballast_pool::sim::SimDisks;
 use ballast_pool::*;
+use ballast_test_support::seed_share;
 
 use crate::support::workload::{Workload, options};
 use crate::support::*;
@@ -371,7 +372,7 @@ fn an_expansion_completes_without_loss_after_a_crash_at_any_point() {
     let setting = |name: &str| std::env::var(name).ok().and_then(|value| value.parse::<u64>().ok());
     let seeds = match setting("CRASH_SEED") {
         Some(seed) => seed..seed + 1,
-        None => 0..setting("CRASH_SEEDS").unwrap_or(32),
+        None => 0..setting("CRASH_SEEDS").unwrap_or(seed_share(32)),
     };
     let single = seeds.end - seeds.start == 1;
     let mut outcomes = Outcomes::default();

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use ballast_standby::now_ms;
-use ballast_test_support::Rng;
+use ballast_test_support::{Rng, seed_share};
 use tokio::time::{sleep, timeout};
 
 use crate::world::{LINKS, World};
@@ -80,7 +80,7 @@ async fn run(seed: u64) {
 #[test]
 fn every_promotion_is_a_state_of_the_source() {
     let number = |name, default| std::env::var(name).map_or(default, |text| text.parse::<u64>().unwrap());
-    for seed in (number("STANDBY_FIRST", 1)..).take(number("STANDBY_SEEDS", 3) as usize) {
+    for seed in (number("STANDBY_FIRST", 1)..).take(number("STANDBY_SEEDS", seed_share(3)) as usize) {
         println!("seed {seed}");
         tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(run(seed));
     }

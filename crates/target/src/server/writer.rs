@@ -158,10 +158,13 @@ mod tests {
             _: &mut Context<'_>,
             bufs: &[IoSlice<'_>],
         ) -> Poll<io::Result<usize>> {
-            let all: Vec<u8> = bufs.iter().flat_map(|b| b.iter().copied()).collect();
-            let n = all.len().min(self.step);
-            self.received.extend_from_slice(&all[..n]);
-            Poll::Ready(Ok(n))
+            let mut left = self.step;
+            for buf in bufs {
+                let taken = buf.len().min(left);
+                self.received.extend_from_slice(&buf[..taken]);
+                left -= taken;
+            }
+            Poll::Ready(Ok(self.step - left))
         }
 
         fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
