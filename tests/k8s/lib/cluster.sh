@@ -7,6 +7,7 @@ source "$K8S_DIR/lib/machine.sh"
 source "$K8S_DIR/lib/node.sh"
 source "$K8S_DIR/lib/uml-node.sh"
 source "$K8S_DIR/lib/images.sh"
+source "$K8S_DIR/lib/reuse.sh"
 
 # A state directory, and from its name the name of everything that cannot live in it.
 cluster_make_state() { # number of nodes, number of User-Mode Linux nodes

@@ -10,6 +10,10 @@ record() { # PASS|FAIL|SKIPPED text
   echo "$1" >>"$results"
 }
 failures() { grep -c '^FAIL' "$results"; }
+# Counts what keeps a scenario from passing.
+objections() { grep -cE "^(FAIL${strict:+|SKIPPED})" "$results"; }
+# tests/release.sh reads these lines. A later one replaces an earlier one.
+report() { say "result of $(plan_name "$1"): $2"; } # index passed|failed
 
 # The shell handles signals during `wait`, but not during a foreground command.
 wait_for_child() {
@@ -46,8 +50,10 @@ in_subshell() { # function argument...
 }
 abandon() { record FAIL "$*"; exit 1; }
 
+# Runs scenarios until one fails or leaves something behind, and adds the index of each one that it starts to a file.
 group_on_new_cluster() { # cluster index...
-  local setting nodes uml why image name
+  local setting nodes uml why image name index before
+  before=$(objections)
   for setting in $1; do
     case $setting in
       nodes=*) nodes=${setting#*=} ;;
@@ -77,11 +83,26 @@ group_on_new_cluster() { # cluster index...
     touch "$BIN/nvme-only"
   fi
   cluster_up || abandon "the cluster does not come up"
-  run_scenarios "${@:2}"
+  [ $# -le 2 ] || cluster_remember || abandon "cannot list what the new cluster holds"
+  for index in "${@:2}"; do
+    [ "$index" = "$2" ] || can_reuse_cluster || return 0
+    echo "$index" >>"$results.started"
+    run_scenario "$index"
+    [ "$(objections)" = "$before" ] || { report "$index" failed; return; }
+    report "$index" passed
+  done
+}
+can_reuse_cluster() {
+  timed "the cluster is as new" cluster_restore >"$STATE/restore.log" 2>&1 &
+  if wait_for_child; then cat "$STATE/restore.log"; return; fi
+  say "the next scenario gets a new cluster, because this one has changed:"
+  head -n 20 "$STATE/restore.log"
+  return 1
 }
 group_on_kept_cluster() { # index...
+  local index
   load_kept_cluster
-  run_scenarios "$@"
+  for index in "$@"; do run_scenario "$index"; done
 }
 group_take_down() {
   load_kept_cluster
@@ -101,9 +122,10 @@ load_kept_cluster() {
 }
 
 leave_cluster() {
-  local remains
+  local remains index
   copy_logs
-  if [ -n "$keep" ]; then
+  # A cluster is not the last one while scenarios wait for the next.
+  if [ -n "$keep" ] && ! scenarios_wait; then
     echo "$STATE" >"$K8S_CACHE/kept"
     rm -f "$K8S_CACHE/running/$ID"
     say "the cluster is left up in $STATE; take it down with: tests/k8s/run --down"
@@ -114,8 +136,11 @@ leave_cluster() {
     record PASS "the cluster is down and nothing is left behind"
   else
     record FAIL "something is left behind: $remains"
+    while read -r index; do report "$index" failed; done <"$results.started"
   fi
 }
+# Succeeds if the cluster has started some of the scenarios in `runnable`, but not all.
+scenarios_wait() { [ -s "$results.started" ] && [ "$(wc -l <"$results.started")" -lt ${#runnable[@]} ]; }
 copy_logs() {
   [ -n "$logs" ] || return 0
   local name
@@ -125,10 +150,6 @@ copy_logs() {
   done
 }
 
-run_scenarios() { # index...
-  local index
-  for index in "$@"; do run_scenario "$index"; done
-}
 run_scenario() { # index
   local name before status release=${plan_release[$1]} variables=()
   local seconds=$((plan_minutes[$1] * 60)) left=$((deadline - SECONDS))

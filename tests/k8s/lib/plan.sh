@@ -8,7 +8,7 @@ readonly REPOSITORY
 # A scenario that covers tests/k8s/run tests the harness, and so covers all of these.
 readonly HARNESS_CORE=(
   tests/k8s/{run,build,images/,tools/,lib/inside/}
-  tests/k8s/lib/{check,cluster,common,group,header,images,machine,network,node,pki,plan,tools,uml-node}.sh
+  tests/k8s/lib/{check,cluster,common,group,header,images,machine,network,node,pki,plan,reuse,tools,uml-node}.sh
 )
 
 # Prints the absolute path of a scenario.
@@ -110,9 +110,9 @@ plan_list() {
   done
 }
 
-# The limit of the whole run: those of its scenarios, and ten minutes to start and stop each cluster.
+# The limit of the whole run: those of its scenarios, and ten minutes for each, which may need a new cluster.
 plan_limit_minutes() {
-  local minutes total=$((10 * ${#plan_groups[@]}))
+  local minutes total=$((10 * ${#plan_file[@]}))
   for minutes in "${plan_minutes[@]}"; do total=$((total + minutes)); done
   echo $total
 }
