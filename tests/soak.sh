@@ -11,6 +11,7 @@
 #   tests/soak.sh                                          all parts; a new seed, printed at the start
 #   SOAK_SEED=4711 SOAK_SECONDS=600 tests/soak.sh          that seed again, for ten minutes each
 #   CRASH_SEEDS=200 tests/soak.sh seeds                    only one part
+#   tests/soak.sh --build seeds                            only its build
 set -euo pipefail
 cd "$(dirname "$0")/.."
 ./scripts/install-tools.sh --for system
@@ -20,20 +21,31 @@ export MODEL_SEEDS=${MODEL_SEEDS:-700} CRASH_SEEDS=${CRASH_SEEDS:-1000} TREE_SEE
 export BALLAST_ROUNDS=${BALLAST_ROUNDS:-1000} BALLAST_FUZZ_CASES=${BALLAST_FUZZ_CASES:-10000000}
 export CAMPAIGN_SECONDS=${CAMPAIGN_SECONDS:-7200} BALLAST_GROUPS=${BALLAST_GROUPS:-200}
 
+no_run=()
+if [ "${1:-}" = --build ]; then no_run=(--no-run); shift; fi
+
+simulate() { cargo test --profile soak -p ballast-sim "${no_run[@]}" "$@"; } # [filter]
+
 [ $# -gt 0 ] || set -- fresh simulation seeds file_systems database campaign undo
 for name in "$@"; do
   if [ "$name" = fresh ]; then
     first=${SIM_FIRST:-$((1000000 + SRANDOM % 1000000000))}
     echo "SIM_FIRST=$first"
-    SIM_FIRST=$first SIM_SEEDS=${SIM_SEEDS:-2000} cargo test --profile soak -p ballast-sim no_seed_has_a_violation
-    SIM_FIRST=$first SIM_SEEDS=$((${SIM_SEEDS:-2000} / 5)) cargo test --profile soak -p ballast-sim rewinds_match
-    SIM_FIRST=$first SIM_SEEDS=$((${SIM_SEEDS:-2000} / 5)) cargo test --profile soak -p ballast-sim the_last_good_copy
+    SIM_FIRST=$first SIM_SEEDS=${SIM_SEEDS:-2000} simulate no_seed_has_a_violation
+    SIM_FIRST=$first SIM_SEEDS=$((${SIM_SEEDS:-2000} / 5)) simulate rewinds_match
+    SIM_FIRST=$first SIM_SEEDS=$((${SIM_SEEDS:-2000} / 5)) simulate the_last_good_copy
   elif [ "$name" = simulation ]; then
-    SIM_SEEDS=${SIM_SEEDS:-10000} cargo test --profile soak -p ballast-sim
+    SIM_SEEDS=${SIM_SEEDS:-10000} simulate
   elif [ "$name" = seeds ]; then
-    cargo test --profile soak -p ballast-pool -p ballast-replica -p ballast-client -p ballast-target --no-fail-fast -- --show-output
+    # Unlike `cargo test`, nextest does not leave a core idle until the longest test of each program has ended.
+    # The compliance tests have no seeds, and read the manual.
+    cargo nextest run --cargo-profile soak -p ballast-pool -p ballast-replica -p ballast-client -p ballast-target \
+      --filterset 'not test(/::compliance::/)' --test-threads num-cpus --success-output immediate "${no_run[@]}"
   else
     cargo build --release -p ballast
-    cargo test --release -p ballast-tests --test "$name"
+    # A filter that matches nothing would pass.
+    listed=$(cargo test --release -p ballast-tests --test system -- --list "$name::")
+    grep -q "^$name::" <<<"$listed" || { echo "there is no part or system test '$name'" >&2; exit 2; }
+    cargo test --release -p ballast-tests --test system "${no_run[@]}" -- "$name::"
   fi
 done
