@@ -151,7 +151,9 @@ if [ -d "$qemu" ]; then
   export QEMU_MODULE_DIR PATH=$qemu/bin:$PATH
 fi
 if [ -z "$amd64" ]; then
-  amd64=$(cd "$root" && cargo build --locked --workspace --bin ballast && realpath "${CARGO_TARGET_DIR:-target}/debug/ballast")
+  # --examples selects the same features as the tests do, so nothing is built twice.
+  (cd "$root" && cargo build --locked --package ballast --bins --examples)
+  amd64=$(cd "$root" && realpath "${CARGO_TARGET_DIR:-target}/debug/ballast")
 fi
 
 work=$(mktemp -d "${TMPDIR:-/tmp}/ballast-arm64.XXXXXX")

@@ -2,9 +2,10 @@
 # Checks that each way to install Ballast gives a program that serves a volume outside the checkout.
 # Each needs its own optimised build, so CI does not run this.
 #
-#   tests/install.sh [archive] [cargo] [run]      default: all
+#   tests/install.sh [archive] [cargo] [run] [manual]      default: all
 #
 # `archive` runs scripts/package.sh, `cargo` runs `cargo install --git` on the last commit, and `run` runs scripts/run.sh.
+# `manual` checks only that the archive and the chart hold their pages, and needs no build of Ballast.
 set -euo pipefail
 root=$(cd "$(dirname "$0")/.." && pwd)
 export PATH=$PATH:${CARGO_HOME:-$HOME/.cargo}/bin:$root/target/tools
@@ -51,7 +52,10 @@ check_archive() {
 }
 
 check_cargo() {
-  (cd "$work" && cargo install --git "file://$root" --locked --root "$work/cargo" ballast)
+  local target
+  # Reuses the dependencies of `cargo build --release`. Ballast's own crates come from the commit, and are compiled again.
+  target=$(cd "$root" && realpath --canonicalize-missing "${CARGO_TARGET_DIR:-target}")
+  (cd "$work" && cargo install --git "file://$root" --locked --root "$work/cargo" --target-dir "$target" ballast)
   serves_a_volume "$work/cargo/bin/ballast"
 }
 
@@ -61,14 +65,29 @@ check_run() {
   serves_a_volume "$(realpath "${CARGO_TARGET_DIR:-$root/target}/local/ballast")" "$root/scripts/run.sh"
 }
 
+check_manual() {
+  local unpacked=$work/manual page
+  "$root/scripts/install-tools.sh" --for package
+  mkdir "$unpacked"
+  cc -static -x c -o "$unpacked/stand-in" - <<<'int main(void) { return 0; }'
+  "$root/scripts/package.sh" --binary "$unpacked/stand-in" --output "$unpacked/package" >/dev/null
+  tar --extract --file "$unpacked"/package/*.tar.gz --directory "$unpacked" --strip-components 1
+  tar --extract --file "$unpacked"/package/*.tgz --directory "$unpacked"
+  for page in README.md CHANGELOG.md docs examples; do
+    diff --recursive "$root/$page" "$unpacked/$page" || die "the archive's $page differs"
+  done
+  diff "$root/charts/ballast/README.md" "$unpacked/ballast/README.md" || die "the chart's README.md differs"
+}
+
 "$root/scripts/install-tools.sh" --for core --skip s3
-[ $# -gt 0 ] || set -- archive cargo run
+[ $# -gt 0 ] || set -- archive cargo run manual
 for way in "$@"; do
   case $way in
     archive) check_archive ;;
     cargo) check_cargo ;;
     run) check_run ;;
-    *) sed -n '2,7s/^# \{0,1\}//p' "$0" >&2; exit 2 ;;
+    manual) check_manual ;;
+    *) sed -n '2,8s/^# \{0,1\}//p' "$0" >&2; exit 2 ;;
   esac
   echo "ok $way"
 done
