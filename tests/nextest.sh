@@ -19,6 +19,8 @@ case ${1:-} in
   mixed) profile=system filter=$MIXED ;;
   *) sed -n '2,7s/^# \{0,1\}//p' tests/nextest.sh; exit 2 ;;
 esac
+# The release check gives the tests that read the manual steps of their own.
+filter="($filter) & (${TEST_FILTER:-all()})"
 
 # Short runs of the randomised tests; tests/soak.sh has the long ones.
 export MODEL_SEEDS=${MODEL_SEEDS:-12} FLIPS=${FLIPS:-300} BALLAST_ROUNDS=${BALLAST_ROUNDS:-48}

@@ -10,5 +10,6 @@ read_skip_options "$@"
 install_tools --for system --skip="$without"
 check build cargo build --locked --workspace --bins --example power_loss || finish
 suite "whole-system tests" tests/nextest.sh system
-suite standalone.md tests/standalone.sh
+# The release check has a step for this page.
+[ -n "${RELEASE_CHECK:-}" ] || suite standalone.md tests/standalone.sh
 finish

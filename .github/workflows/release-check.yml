@@ -12,6 +12,12 @@ jobs:
       - uses: actions/checkout@v4
         with:
           fetch-depth: 0
-          # Keeps the recorded results, so that another run continues.
+          # Keeps the builds for the next run.
           clean: false
       - run: tests/release.sh
+      # Commit this file, so that the next run continues where this one stopped.
+      - if: always()
+        uses: actions/upload-artifact@v4
+        with:
+          name: results
+          path: tests/release/results.tsv
