@@ -265,6 +265,12 @@ the_tests_that_read_pages_are_known_to_the_release_check() {
     git grep --quiet "fn $name(" -- '*.rs' || { echo "tests/release/steps.py names the missing test $name"; return 1; }
   done
 }
+# Scenarios that share a cluster share a checkout in the release check, but a key covers only the scenario's own file.
+a_scenario_reads_no_other_scenario() {
+  local scenarios=("$root"/tests/k8s/scenarios/*.sh "$root"/benches/cluster/*.sh) ways
+  ways=$(basename --multiple "${scenarios[@]}" && printf '%s\n' scenarios/ benches/cluster BASH_SOURCE dirname "\${0%")
+  ! grep -Hv '^ *#' "${scenarios[@]}" | cut -d: -f2- | grep -F "$ways"
+}
 a_new_version_reaches_every_copy() {
   repository
   (cd "$root" && git ls-files -z '*.md' Cargo.toml Cargo.lock Containerfile rust-toolchain.toml charts/ballast/Chart.yaml |

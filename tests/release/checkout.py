@@ -1,4 +1,5 @@
 """The checkout in which steps run. It holds only a step's inputs, so a step cannot depend on a file that its key omits.
+Scenarios that share a cluster are there together, and tests/lib/test.sh checks that none refers to another.
 
 It is a repository of its own, which borrows the objects of the real one. Git rewrites only the files that differ from
 the previous step's, so cargo builds nothing twice. It has its own target/, because cargo compares modification times,
