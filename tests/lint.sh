@@ -3,14 +3,28 @@
 #
 #   tests/lint.sh [--skip PART[,PART...]]    without installing the tools of chart, licences, lint or monitoring
 #   tests/lint.sh --quick                    without rustdoc and the build without Kubernetes, which compile everything again
+#   tests/lint.sh --no-compiler              only the checks that compile nothing, which include all that read the manual
+#   tests/lint.sh --only-compiler            only the others
 set -uo pipefail
 cd "$(dirname "$0")/.." || exit 1
 source tests/lib/steps.sh
 
-quick=false
-if [ "${1:-}" = --quick ]; then quick=true; shift; fi
+part=all
+case ${1:-} in --quick | --no-compiler | --only-compiler) part=${1#--}; shift ;; esac
 read_skip_options "$@"
 install_tools --for lint --skip="$without"
+
+compiler_checks() {
+  check clippy cargo clippy --locked --workspace --all-targets -- -D warnings
+  suite "the check of the public API" tests/api/test.py
+  suite "public API" tests/api/check.py
+  [ "$part" != quick ] || return 0
+  # --examples enables the features of dev-dependencies, so that what clippy has checked is reused.
+  check documentation env RUSTDOCFLAGS="-D warnings" cargo doc --locked --workspace --lib --bins --examples --no-deps --quiet
+  check "clippy without Kubernetes" cargo clippy --locked --package ballast --no-default-features -- -D warnings
+}
+if [ "$part" = only-compiler ]; then compiler_checks; finish; fi
+
 check format cargo fmt --all --check
 if command -v cargo-deny >/dev/null; then
   check "licences and sources" cargo deny check licenses bans sources
@@ -40,9 +54,5 @@ else
   skip "CRD reference" "kubernetes-validate is not installed (scripts/install-tools.sh)"
 fi
 suite "chart, examples and image" tests/chart.sh
-check clippy cargo clippy --locked --workspace --all-targets -- -D warnings
-if $quick; then finish; fi
-# --examples enables the features of dev-dependencies, so that what clippy has checked is reused.
-check documentation env RUSTDOCFLAGS="-D warnings" cargo doc --locked --workspace --lib --bins --examples --no-deps --quiet
-check "clippy without Kubernetes" cargo clippy --locked --package ballast --no-default-features -- -D warnings
+[ "$part" = no-compiler ] || compiler_checks
 finish
