@@ -21,6 +21,8 @@
 
 pub mod balance;
 pub mod gate;
+#[doc(hidden)]
+pub mod internal;
 pub mod layout;
 pub mod leader;
 pub mod locality;

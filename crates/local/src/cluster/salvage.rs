@@ -1,12 +1,12 @@
 //! Restarts a volume from one replica. `ballast_replica::salvage` explains the generations.
 
-use ballast_api::control::{ReplicaStatus, SalvageRequest};
-use ballast_api::{ReplicaId, ReplicaRole};
-use ballast_planner::view::Group;
+use ballast_api::ReplicaId;
+use ballast_api::control::SalvageRequest;
+use ballast_planner::internal::salvage::majority_forbids;
 
 use super::Cluster;
 use super::error::{RepairError, SalvageError, VolumeError};
-use super::model::{Member, Position, Volume, quorum};
+use super::model::{Member, Position, Volume};
 use super::repair_plan::replicas_of;
 use crate::names::VolumeName;
 use crate::report::SalvageReport;
@@ -32,9 +32,7 @@ impl Cluster {
             .ok_or_else(|| SalvageError::NoReplica { pool: from.to_owned(), volume: name.clone() })?;
         let replicas: Vec<_> = running.iter().map(|(_, replica)| *replica).collect();
         let newest = replicas.iter().copied().map(Position::of).fold(volume.repair.members_at, Ord::max);
-        // After a fork, a majority may be the side that has lost writes.
-        let is_forked = replicas.iter().any(|replica| replica.role() == ReplicaRole::Forked);
-        if !is_forked && has_majority(&replicas, newest.generation) {
+        if majority_forbids(&replicas, newest.generation) {
             return Err(SalvageError::HasMajority(name.clone()).into());
         }
         // Former members that were kept are deleted too.
@@ -75,60 +73,5 @@ impl Cluster {
         self.node_of(survivor.pool)?.rpc.salvage(request).await?;
         volume.adopt_members(&[survivor], Position { generation, applied: 0 });
         Ok(self.save(volume).await?)
-    }
-}
-
-/// Whether enough voters of `generation` run to elect a leader.
-fn has_majority(running: &[&ReplicaStatus], generation: u32) -> bool {
-    let eligible = || running.iter().filter(|replica| Position::of(replica).generation == generation);
-    let Some(newest) = eligible().max_by_key(|replica| replica.applied_index) else { return false };
-    // During a change of voters a majority of each set is needed, and only a leader knows whether it has one.
-    if newest.changing {
-        return eligible().any(|replica| replica.is_leader() && Group::led_by(replica, String::new()).has_quorum());
-    }
-    let voters = newest.members.iter().filter(|member| member.voter);
-    let present = voters.clone().filter(|voter| eligible().any(|replica| replica.replica == voter.replica));
-    // A witness that is ahead of the only replica does not vote for it.
-    let (witnesses, replicas): (Vec<&&ReplicaStatus>, Vec<_>) =
-        eligible().partition(|replica| ReplicaId(replica.replica).is_witness());
-    let needs_witness = !witnesses.is_empty() && replicas.len() < 2;
-    let is_recovering = eligible().any(|replica| replica.recovering);
-    present.count() >= quorum(voters.count())
-        && (!(needs_witness || is_recovering) || eligible().any(|replica| replica.is_leader()))
-}
-
-#[cfg(test)]
-mod tests {
-    use ballast_api::control::MemberStatus;
-
-    use super::*;
-
-    #[test]
-    fn a_recovering_replica_makes_no_majority_without_a_leader() {
-        let voter = |replica| MemberStatus { replica, voter: true, ..MemberStatus::default() };
-        let follower = |replica, recovering| ReplicaStatus {
-            replica,
-            recovering,
-            role: "follower".to_owned(),
-            members: (1..=3).map(voter).collect(),
-            ..ReplicaStatus::default()
-        };
-        assert!(has_majority(&[&follower(1, false), &follower(2, false)], 0));
-        assert!(!has_majority(&[&follower(1, false), &follower(2, true)], 0));
-    }
-
-    #[test]
-    fn during_a_change_of_voters_only_a_leader_shows_a_majority() {
-        let voter =
-            |replica| MemberStatus { replica, voter: true, in_contact: Some(replica <= 2), ..MemberStatus::default() };
-        let status = |replica, role: &str| ReplicaStatus {
-            replica,
-            role: role.to_owned(),
-            changing: true,
-            members: (1..=4).map(voter).collect(),
-            ..ReplicaStatus::default()
-        };
-        assert!(has_majority(&[&status(1, "leader"), &status(2, "follower")], 0));
-        assert!(!has_majority(&[&status(1, "candidate"), &status(2, "follower"), &status(3, "follower")], 0));
     }
 }

@@ -2,12 +2,12 @@
 
 use ballast_api::BLOCK_SIZE;
 use ballast_api::k8s::{CStorVolume, CStorVolumeReplica};
+use ballast_planner::internal::salvage::generation;
 use kube::api::{Patch, PatchParams};
 use kube::{Api, ResourceExt as _};
 use serde_json::json;
 
 use super::objects;
-use super::view::generation;
 use crate::api;
 use crate::context::Context;
 use crate::error::Error;

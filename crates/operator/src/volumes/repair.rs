@@ -6,6 +6,7 @@ use ballast_api::control::{
 use ballast_api::k8s::records::{Record as _, Salvage};
 use ballast_api::k8s::{CStorPool, CStorVolume, CStorVolumeReplica, labels};
 use ballast_api::{BlockCount, PoolId, ReplicaId};
+use ballast_planner::internal::salvage::generation;
 use ballast_planner::layout::Purpose;
 use ballast_planner::repair::{Role, dropped_voter, free_a_pool};
 use ballast_planner::step::Step;
@@ -17,7 +18,6 @@ use super::capacity::wanted_blocks;
 use super::form::allocate_ids;
 use super::pool_calls::{endpoint_of, ensure_peers_known, leader, refresh_pool};
 use super::removal::delete_replica;
-use super::view::generation;
 use super::{objects, placement};
 use crate::api;
 use crate::context::Context;

@@ -1,27 +1,30 @@
 //! Restarts a volume from one replica, on an administrator's request.
 //!
 //! ```text
-//! annotations -> record the decision -> stop the target -> Salvage -> drop the other replicas -> done
+//! request -> report -> confirmation -> record the decision -> stop the target -> Salvage -> drop the other replicas
 //! ```
-//! Every step after the record can be repeated.
+//! A confirmation counts only for the report that precedes it. Every step after the record can be repeated.
 
-use ballast_api::control::SalvageRequest;
+use ballast_api::control::{ReplicaStatus, SalvageRequest};
 use ballast_api::k8s::records::{Record as _, SALVAGE_CONFIRM, SALVAGE_FROM, Salvage, is_set};
 use ballast_api::k8s::{CStorVolume, CStorVolumeReplica};
 use ballast_api::{ReplicaId, ReplicaRole};
+use ballast_planner::internal::salvage::{generation, majority_forbids};
 use ballast_planner::view::{Replica, State, View};
 use k8s_openapi::api::apps::v1::Deployment;
 use kube::{Api, ResourceExt as _};
-use serde_json::json;
+use serde_json::{Value, json};
 use tonic::Code;
 
 use super::pool_calls::{endpoint_of, refresh_pool};
-use super::view::generation;
 use super::{objects, removal, target};
 use crate::api;
 use crate::context::Context;
 use crate::error::Error;
 use crate::ids::volume_id;
+
+/// Annotation with the [`subject`] of the report that a confirmation would answer.
+const REPORTED: &str = "openebs.io/salvage-reported";
 
 pub(super) fn is_requested(volume: &CStorVolume) -> Result<bool, Error> {
     Ok(volume.annotations().contains_key(SALVAGE_FROM) || Salvage::read(volume)?.is_some_and(|salvage| !salvage.done))
@@ -37,14 +40,18 @@ pub(super) async fn advance(
 ) -> Result<Option<String>, Error> {
     let last = Salvage::read(volume)?;
     let unfinished = last.clone().filter(|salvage| !salvage.done);
+    let request = Request { volumes, volume, view, context };
     if !is_requested(volume)? {
+        // What is left of a withdrawn request must not confirm a later one.
+        if [REPORTED, SALVAGE_CONFIRM].iter().any(|key| volume.annotations().contains_key(*key)) {
+            request.annotate(json!({ REPORTED: null, SALVAGE_CONFIRM: null })).await?;
+        }
         return Ok(None);
     }
     // A stale copy of the object would drop the replicas that were added after the salvage.
     if volumes.get(&volume.name_any()).await?.resource_version() != volume.resource_version() {
         return Err(Error::NotYet(String::from("the CStorVolume has changed")));
     }
-    let request = Request { volumes, volume, view, context };
     let text = match unfinished {
         Some(salvage) => request.carry_out(salvage, replicas).await,
         None => request.decide(last).await,
@@ -79,6 +86,11 @@ impl Request<'_> {
         if replicas.iter().any(|replica| replica.state == State::NotAsked) {
             return Ok(String::from("waiting for the pools' status"));
         }
+        if self.has_running_majority().await? {
+            let reason = "a majority of the volume's members runs, and can continue without data loss; \
+                          if the volume stays Offline, check the network between its pools";
+            return self.refuse(reason, last).await;
+        }
         let with_data = || replicas.iter().filter(|replica| !ReplicaId(replica.id).is_witness());
         let Some(survivor) = with_data().find(|replica| replica.pool == *from && replica.here()) else {
             return self.refuse(&format!("pool {from:?} runs no replica with this volume's data"), last).await;
@@ -88,7 +100,7 @@ impl Request<'_> {
             "writes that {from} lacks will be lost, and the other replicas will be deleted ({})",
             positions.join("; ")
         );
-        if !is_set(self.volume, SALVAGE_CONFIRM) {
+        if !self.is_confirmed(&subject(survivor, replicas)).await? {
             return Ok(format!("{loss}. To proceed, set the annotation {SALVAGE_CONFIRM}=true"));
         }
         if target::poll(self.volume, self.context)
@@ -108,6 +120,42 @@ impl Request<'_> {
         .await?;
         self.context.publish_event(self.volume, true, "Salvaging", &loss).await;
         Ok(loss)
+    }
+
+    /// Whether so many members run that the volume lacks only a leader.
+    async fn has_running_majority(&self) -> Result<bool, Error> {
+        let (context, id) = (self.context, volume_id(self.volume)?);
+        let running = || self.view.replicas.iter().filter(|replica| replica.role().is_some());
+        let is_observed = || {
+            let observed = running().filter_map(|replica| context.observations.replica(&replica.pool, id));
+            // A replica that failed to start reports id 0.
+            let statuses: Vec<ReplicaStatus> = observed.filter(|status| status.replica != 0).collect();
+            let newest = statuses.iter().map(generation).max().unwrap_or(0);
+            majority_forbids(&statuses.iter().collect::<Vec<_>>(), newest)
+        };
+        if !is_observed() {
+            return Ok(false);
+        }
+        // An observation outlives its pool by some seconds, and a refusal withdraws the request.
+        for replica in running() {
+            refresh_pool(context, &replica.pool, &endpoint_of(context, &replica.pool)?).await?;
+        }
+        Ok(is_observed())
+    }
+
+    /// Whether the administrator has confirmed a report on `subject`. If that report is new, this records it and
+    /// removes any earlier confirmation.
+    async fn is_confirmed(&self, subject: &str) -> Result<bool, Error> {
+        let has_confirmation = is_set(self.volume, SALVAGE_CONFIRM);
+        if self.volume.annotations().get(REPORTED).is_some_and(|reported| reported == subject) {
+            return Ok(has_confirmation);
+        }
+        self.annotate(json!({ REPORTED: subject, SALVAGE_CONFIRM: null })).await?;
+        if has_confirmation {
+            let reason = "the confirmation is older than the report; read status.message, and confirm again";
+            self.context.publish_event(self.volume, true, "SalvageRefused", reason).await;
+        }
+        Ok(false)
     }
 
     async fn carry_out(&self, salvage: Salvage, replicas: &[CStorVolumeReplica]) -> Result<String, Error> {
@@ -150,11 +198,22 @@ impl Request<'_> {
 
     async fn record(&self, salvage: Option<Salvage>) -> Result<(), Error> {
         let record = salvage.map(|salvage| json!(salvage).to_string());
-        let annotations = json!({ Salvage::KEY: record, SALVAGE_FROM: null, SALVAGE_CONFIRM: null });
+        self.annotate(json!({ Salvage::KEY: record, SALVAGE_FROM: null, REPORTED: null, SALVAGE_CONFIRM: null })).await
+    }
+
+    /// Changes annotations, unless the CStorVolume has changed since it was read.
+    async fn annotate(&self, annotations: Value) -> Result<(), Error> {
         let patch =
             json!({ "metadata": { "resourceVersion": self.volume.resource_version(), "annotations": annotations } });
         Ok(api::merge(self.volumes, &self.volume.name_any(), &patch).await?)
     }
+}
+
+/// What a report is about: the replica that stays, and the members that run. Their log positions are left out,
+/// because those of a forked volume keep advancing.
+fn subject(survivor: &Replica, replicas: &[Replica]) -> String {
+    let running: Vec<_> = replicas.iter().filter(|replica| replica.here()).map(|replica| replica.id).collect();
+    json!({ "survivor": survivor.id, "running": running }).to_string()
 }
 
 fn position(replica: &Replica) -> String {

@@ -3,17 +3,13 @@
 use ballast_api::control::ReplicaStatus;
 use ballast_api::k8s::CStorVolumeReplica;
 use ballast_api::{PoolId, VolumeId};
+use ballast_planner::internal::salvage::generation;
 use ballast_planner::view::is_led_by;
 use kube::ResourceExt as _;
 
 pub use crate::compat::view::*;
 use crate::ids::is_witness;
 use crate::observe::Observations;
-
-/// The number of times that the replica's group was salvaged: the upper 32 bits of its term.
-pub(crate) fn generation(replica: &ReplicaStatus) -> u32 {
-    (replica.term >> 32) as u32
-}
 
 /// Builds the view of a volume. `formed`: its Raft group was formed. `exists` tests whether a
 /// CStorPool of that name exists.

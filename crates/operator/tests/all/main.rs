@@ -25,6 +25,7 @@ mod rebalance;
 mod replacement;
 mod restoring;
 mod rewind;
+mod salvage;
 mod scale_down;
 mod shares;
 mod storage_network;

@@ -73,6 +73,8 @@ struct State {
     storage_network: Option<ballast_api::control::StorageNetworkReport>,
     disks: BTreeMap<String, Disk>,
     stopped: BTreeSet<String>,
+    /// Whether the pools cannot reach each other.
+    separated: bool,
     read_only: BTreeSet<PoolId>,
     /// Pools whose replicas are out of contact with the leader and lack entries.
     behind: BTreeSet<PoolId>,
@@ -147,6 +149,11 @@ impl FakeDataPlane {
     /// Stops a pool or target, even though its Deployment exists.
     pub(crate) fn stop(&self, pool: &str) {
         self.lock().stopped.insert(pool.to_owned());
+    }
+
+    /// Cuts the network between the pools. They still respond to the operator.
+    pub(crate) fn separate_pools(&self) {
+        self.lock().separated = true;
     }
 
     /// Sets whether the pool is over its read-only threshold.
@@ -349,7 +356,7 @@ impl FakeDataPlane {
 
     /// The Raft id of the group's current leader.
     fn leader(&self, state: &State, volume: VolumeId) -> Option<u64> {
-        let group = state.groups.get(&volume)?;
+        let group = state.groups.get(&volume).filter(|_| !state.separated)?;
         let up: Vec<u64> = group
             .voters
             .iter()

@@ -1,0 +1,3 @@
+//! Decisions that only Ballast's own crates call. They carry no compatibility promise.
+
+pub mod salvage;
