@@ -59,7 +59,8 @@ uninstall:
   force: false
 
 # Refuse `kubectl delete namespace` of the release's namespace, which would stop every volume and leave objects stuck on their
-# finalizers (Kubernetes 1.30 or newer, a ValidatingAdmissionPolicy). Off with uninstall.force.
+# finalizers. While a pool exists, also refuse to delete Ballast's CRDs, which would destroy every volume
+# (Kubernetes 1.30 or newer, ValidatingAdmissionPolicies). Off with uninstall.force.
 protectNamespace: true
 
 # Mutual TLS between the operator, the CSI controller, targets and pools: docs/operate/security.md.

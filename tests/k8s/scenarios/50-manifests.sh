@@ -117,6 +117,7 @@ YAML
 policies() { # apply|delete
   helm template demo "$CHART" --namespace $RELEASE_SPACE --show-only templates/rbac-csi-node.yaml \
     --set sharedVolumes.restrictEndpoints=true --show-only templates/restrict-nfs-endpoints.yaml \
+    --show-only templates/protect-crds.yaml \
     --show-only templates/restrict-csi-node.yaml --show-only templates/pool-cluster-namespace.yaml | kubectl "$1" -f -
 }
 volume_with() { # annotations
@@ -135,6 +136,11 @@ node_may_not() { # words patch
   local output
   output=$(node_may "$2" --dry-run=server 2>&1) && return 1
   grep -F -- "$1" <<<"$output" || { echo "$output"; return 1; }
+}
+# Prints how many of Ballast's definitions the API server refuses to delete.
+protected_definitions() { kubectl delete --dry-run=server -f "$CHART/crds" 2>&1 | grep -c 'would destroy its volumes' || true; }
+add_pool() {
+  echo '{apiVersion: openebs.io/v1alpha1, kind: CStorPool, metadata: {name: guarded}, spec: {}}' | kubectl create -f -
 }
 content() { echo "{\"metadata\": {\"annotations\": {\"openebs.io/content\": $1}}}"; } # JSON value
 
@@ -202,6 +208,11 @@ check "it cannot go back to blank" node_may_not "only move forwards" "$(content 
 check "it can go on to used" node_may "$(content '"used"')"
 check "it cannot go back to formatting" node_may_not "only move forwards" "$(content '"formatting"')"
 check "other accounts are not restricted" kubectl -n $RELEASE_SPACE label cstorvolume guarded c=d
+check "a pool exists" add_pool
+eventually 60 "no definition can be deleted" prints "$(find "$CHART/crds" -name '*.yaml' | wc -l)" protected_definitions
+check "those of others can" monitoring_stand_ins delete --dry-run=server
+check "the pool is deleted" kubectl delete cstorpool guarded
+eventually 30 "the definitions can be deleted again" prints 0 protected_definitions
 check "the policies are deleted" policies delete
 
 check "the stand-ins are deleted" monitoring_stand_ins delete --timeout=60s
