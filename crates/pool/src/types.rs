@@ -377,7 +377,7 @@ pub struct PoolStats {
     /// Whether the pool will soon be over its threshold.
     pub is_filling: bool,
     /// Whether new writes are refused because the pool is over its threshold
-    /// ([`OpenOptions::read_only_percent`]) or low on metadata space.
+    /// ([`OpenOptions::read_only_percent`]), out of blocks or low on metadata space.
     pub read_only: bool,
     /// Space for maps and log entries. Writes are refused when it is full.
     pub metadata_bytes: u64,

@@ -2,6 +2,7 @@
 
 mod append;
 mod defrag;
+mod description;
 mod devices;
 mod digest;
 mod export;

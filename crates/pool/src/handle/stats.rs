@@ -33,7 +33,8 @@ impl Pool {
     pub fn stats(&self) -> PoolStats {
         let engine = self.engine();
         let mut state = engine.state();
-        let (read_only, is_filling) = (state.exceeded_limit().is_some(), state.is_near_threshold());
+        let read_only = state.exceeded_limit().is_some() || state.is_out_of_blocks();
+        let is_filling = state.is_near_threshold();
         let bitmap = state.bitmap();
         let live = || state.replicas().values().filter(|rs| rs.kind() == Kind::Live);
         let own = |rs: &ReplicaState| rs.map().mapped() - rs.map().lineage().inherited;

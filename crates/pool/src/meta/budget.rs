@@ -196,6 +196,12 @@ impl Budget {
         if self.usage.stored + self.pending + logs <= self.usage.usable { Ok(()) } else { Err(full(0, free)) }
     }
 
+    /// Checks that a value of this size, with its second copy, would not make the pool refuse writes.
+    pub(crate) fn check_value(&self, bytes: usize, free: u64) -> Result<()> {
+        let needed = self.usage.stored + self.pending + 2 * bytes as u64;
+        if needed <= self.usage.soft_limit() { Ok(()) } else { Err(full(0, free)) }
+    }
+
     /// Checks the third limit.
     pub(crate) fn check_records(&self, records: &[LogRecord], free: u64) -> Result<()> {
         let heavy = |record: &LogRecord| matches!(record.op, LogOp::Write { .. }) || record.header.len() > SMALL_HEADER;

@@ -5,6 +5,9 @@ use crate::alloc::{Allocator, Availability, Promise};
 use crate::error::{PoolError, Result};
 use crate::types::SpaceLimit;
 
+/// 1 MiB, the most that an initiator usually writes at once.
+const LARGE_WRITE_BLOCKS: u64 = 256;
+
 /// Used blocks that are not freed automatically.
 ///
 /// Blocks kept for followers are freed by new writes, so they must not block those. A replica under
@@ -46,6 +49,19 @@ impl State {
         self.budget.check_new_replica(self.replicas.len(), self.alloc.bitmap.free())?;
         self.budget.charge_record(user_bytes);
         Ok(())
+    }
+
+    /// Checks and charges the metadata of a volume's description.
+    pub(crate) fn admit_description(&mut self, bytes: usize) -> Result<()> {
+        self.budget.check_value(bytes, self.alloc.bitmap.free())?;
+        self.budget.charge_record(bytes);
+        Ok(())
+    }
+
+    /// Whether a large write finds no blocks. That precedes the threshold if the threshold is high, or if a sparse
+    /// file's file system leaves the pool little more than its reserve.
+    pub(crate) fn is_out_of_blocks(&self) -> bool {
+        self.alloc.availability(LARGE_WRITE_BLOCKS).is_err()
     }
 
     pub(crate) fn is_near_threshold(&mut self) -> bool {

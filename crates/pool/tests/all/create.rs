@@ -156,3 +156,20 @@ fn crashed_once(disks: &SimDisks, config: &PoolConfig, rng: &mut Rng) -> SimDisk
     left.record();
     left
 }
+
+#[test]
+fn a_description_survives_checkpoints_and_restarts_and_needs_its_replica() {
+    let dir = tempfile::tempdir().unwrap();
+    let paths = two_paths(dir.path());
+    let pool = start(&paths).unwrap();
+    assert!(pool.set_description(volume(1), vec![1]).is_err());
+    write_marker(&pool);
+    assert_eq!(pool.description(volume(1)).unwrap(), [0; 0]);
+    pool.set_description(volume(1), vec![1; 200_000]).unwrap();
+    pool.set_description(volume(1), vec![2; 9000]).unwrap();
+    assert!(pool.set_description(volume(1), vec![3; 1 << 20]).is_err());
+    pool.close().unwrap();
+    let pool = start(&paths).unwrap();
+    assert!(pool.description(volume(1)).unwrap() == [2; 9000] && has_marker(&pool));
+    pool.close().unwrap();
+}

@@ -5,11 +5,11 @@ use std::sync::Arc;
 use ballast_api::control::pool_control_server::PoolControl;
 use ballast_api::control::pool_recovery_server::PoolRecovery;
 use ballast_api::control::{
-    AddDevicesRequest, AddLearnerRequest, ChangeVotersRequest, CreateReplicaRequest, Empty, FormGroupRequest,
-    FreezeHistoryRequest, GrowVolumeRequest, Member as WireMember, NewDevice, PauseRequest, PeerTable, PoolReport,
-    PoolStatus, RemoveLearnerRequest, ReplicaStatus, RetireReplicaRequest, RewindWindowRequest, SalvageRequest,
-    ScrubRequest, ScrubStatus, SnapshotAtRequest, SnapshotRef, SnapshotRequest, SnapshotUsageReply, TakePausedRequest,
-    Timeline, TransferLeadershipRequest, Verification, VolumeRef,
+    AddDevicesRequest, AddLearnerRequest, ChangeVotersRequest, CreateReplicaRequest, Description, Empty,
+    FormGroupRequest, FreezeHistoryRequest, GrowVolumeRequest, Member as WireMember, NewDevice, PauseRequest,
+    PeerTable, PoolReport, PoolStatus, RemoveLearnerRequest, ReplicaStatus, RetireReplicaRequest, RewindWindowRequest,
+    SalvageRequest, ScrubRequest, ScrubStatus, SetDescriptionRequest, SnapshotAtRequest, SnapshotRef, SnapshotRequest,
+    SnapshotUsageReply, TakePausedRequest, Timeline, TransferLeadershipRequest, Verification, VolumeRef,
 };
 use ballast_api::{BlockCount, PoolId, ReplicaId, ReplicaRole, VolumeId};
 use ballast_pool::{DeviceConfig, PoolError};
@@ -18,7 +18,7 @@ use tonic::{Request, Response, Status};
 
 use super::rebuild::detached;
 use super::status::{device_status, replica_status, wire_peer};
-use super::{change, group_snapshot, grow, history, integrity, retire, rewind, scrub, snapshots};
+use super::{change, description, group_snapshot, grow, history, integrity, retire, rewind, scrub, snapshots};
 use crate::group::handover::Reason;
 use crate::group::member::{Member, MemberConfig, MemberError};
 use crate::group::members::{Members, Only};
@@ -149,6 +149,20 @@ impl PoolControl for ControlService {
         let (members, volume, keepers) = (self.members.clone(), volume_id(&replica.volume)?, group(request.keepers)?);
         let expected = (replica.replica != 0).then_some(ReplicaId(replica.replica));
         detached(async move { retire::retire(&members, volume, expected, keepers).await.map(|()| Empty {}) }).await
+    }
+
+    async fn set_description(&self, request: Request<SetDescriptionRequest>) -> Result<Response<Empty>, Status> {
+        let request = request.into_inner();
+        self.check_pool(&request.pool)?;
+        let new = request.description.ok_or_else(|| Status::invalid_argument("the description is missing"))?;
+        description::set(self.members.pool(), volume_id(&request.volume)?, new).await?;
+        Ok(Response::new(Empty {}))
+    }
+
+    async fn get_description(&self, request: Request<VolumeRef>) -> Result<Response<Description>, Status> {
+        let request = request.into_inner();
+        self.check_pool(&request.pool)?;
+        Ok(Response::new(description::get(self.members.pool(), volume_id(&request.volume)?).await?))
     }
 
     async fn add_learner(&self, request: Request<AddLearnerRequest>) -> Result<Response<Empty>, Status> {

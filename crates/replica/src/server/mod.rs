@@ -6,6 +6,7 @@ pub mod control;
 mod copies;
 pub mod data;
 pub mod departure;
+mod description;
 mod detour;
 mod failure;
 mod fork;
