@@ -48,7 +48,9 @@ pub struct Release {
 pub fn releases(desired: &[Desired], objects: &Objects, cleaned: &BTreeSet<String>) -> Vec<Release> {
     let released = desired.iter().filter(|wanted| {
         // The mark can come after the release, for example while the node is down.
-        let needs_wipe = |object: &BlockDevice| is_managed(object) && is_released(object) && !object.is_adopted();
+        let needs_wipe = |object: &BlockDevice| {
+            is_managed(object) && is_released(object) && !object.is_adopted() && !has_other_pool(wanted, object)
+        };
         !cleaned.contains(&wanted.name) && objects.devices.get(&wanted.name).is_some_and(needs_wipe)
     });
     released
@@ -59,6 +61,12 @@ pub fn releases(desired: &[Desired], objects: &Objects, cleaned: &BTreeSet<Strin
             in_use: wanted.in_use.clone(),
         })
         .collect()
+}
+
+/// Whether the device holds another pool than its object says. An older copy of the object must not release that pool.
+fn has_other_pool(wanted: &Desired, object: &BlockDevice) -> bool {
+    let recorded = object.status.as_ref().and_then(|status| status.pool_id.as_ref());
+    recorded.zip(wanted.pool_id.as_ref()).is_some_and(|(recorded, found)| recorded != found)
 }
 
 /// The results of wipes, by object name.
@@ -137,6 +145,10 @@ fn device_writes(wanted: &Desired, object: Option<&BlockDevice>, wipes: &Wipes, 
     // A new object gets its status in the next round, once it exists.
     let Some(object) = object else { return };
     let released = is_released(object);
+    if released && has_other_pool(wanted, object) {
+        // The status would hide the difference, so it follows in the next round.
+        return writes.push(Write::Unclaim(name.clone(), object.metadata.resource_version.clone()));
+    }
     let wipe_error = wipes.trouble.get(name).filter(|_| released).map(|why| format!("not wiped: {why}"));
     let message = wipe_error.or_else(|| wanted.message.clone());
     let recorded = object.status.as_ref().and_then(|status| status.pool_id.as_deref()).filter(|_| !wanted.readable);

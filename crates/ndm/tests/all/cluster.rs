@@ -247,6 +247,25 @@ async fn a_released_device_that_is_marked_for_adoption_keeps_its_pool() {
     ndm.stop().await;
 }
 
+#[tokio::test(start_paused = true)]
+async fn an_older_copy_of_a_released_device_does_not_wipe_a_later_pool() {
+    let mut fake = Fake::new();
+    fake.add(disk("vdb", GIB));
+    let sim = cluster(&["n1"]);
+    let pool = label(&fake.path("dev/vdb"));
+    let ndm = start(&sim, "n1", &fake);
+    let name = wait_at(&sim, "n1", "/dev/vdb", |object| claim(object) == "Unclaimed").await.name_any();
+    let older = |object: &mut BlockDevice| {
+        let status = object.status.get_or_insert_default();
+        (status.claim_state, status.pool_id) = (String::from("Released"), Some(String::from("an earlier pool")));
+    };
+    sim.edit(NS, &name, older).unwrap();
+    assert!(sim.settle(Duration::from_secs(30)).await);
+    assert!(ballast_pool::label_of(&fake.path("dev/vdb")).unwrap().is_some(), "the device was wiped");
+    assert_eq!(at(&sim, "n1", "/dev/vdb").unwrap().status.unwrap().pool_id, Some(pool));
+    ndm.stop().await;
+}
+
 /// A deleted pool's devices are released while its process is still stopping.
 #[tokio::test(start_paused = true)]
 async fn a_device_is_wiped_soon_after_its_pool_has_ended() {
