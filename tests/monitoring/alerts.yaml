@@ -22,6 +22,25 @@ tests:
             exp_annotations:
               summary: Volume a (PVC shop/data) is offline.
               runbook_url: https://docs.example.com/runbook#a-volume-is-offline
+  - name: "BallastVolumeOffline: a standby and a running revert are silent, until they lack a replica or last long"
+    interval: 1m
+    input_series:
+      - {series: 'ballast_volume_phase{volume="a", phase="Offline"}', values: '1+0x90'}
+      - {series: 'ballast_volume_cause{volume="a", cause="RevertAbandoned"}', values: '1+0x90'}
+      - {series: 'ballast_volume_phase{volume="b", phase="Offline"}', values: '1+0x90'}
+      - {series: 'ballast_volume_cause{volume="b", cause="Reverting"}', values: '1+0x90'}
+      - {series: 'ballast_volume_phase{volume="c", phase="Offline"}', values: '1+0x90'}
+      - {series: 'ballast_volume_cause{volume="c", cause="Standby"}', values: '1+0x90'}
+      - {series: 'ballast_volume_phase{volume="d", phase="Offline"}', values: '1+0x90'}
+      - {series: 'ballast_volume_cause{volume="d", cause="Standby"}', values: '1+0x90'}
+      - {series: 'ballast_volume_cause{volume="d", cause="ReplicasMissing"}', values: '1+0x90'}
+    promql_expr_test:
+      - expr: sum by (alertname, volume) (ALERTS{alertname=~"BallastVolume(Offline|Degraded|NotReady)", alertstate="firing"})
+        eval_time: 16m
+        exp_samples:
+          - {labels: '{alertname="BallastVolumeOffline", volume="a"}', value: 1}
+          - {labels: '{alertname="BallastVolumeNotReady", volume="b"}', value: 1}
+          - {labels: '{alertname="BallastVolumeDegraded", volume="d"}', value: 1}
   - name: "BallastVolumeDegraded: a short repair is silent"
     interval: 1m
     input_series:

@@ -12,6 +12,7 @@ groups:
         expr: |
           max by (volume, pvc, pvc_namespace) (ballast_volume_phase{phase="Offline"}) == 1
           unless on (volume) ballast_volume_restoring == 1
+          unless on (volume) ballast_volume_cause{cause=~"Reverting|Standby"} == 1
         for: 2m
         labels: {severity: critical}
         annotations:
@@ -20,6 +21,8 @@ groups:
       - alert: BallastVolumeDegraded
         expr: |
           max by (volume, pvc, pvc_namespace) (ballast_volume_phase{phase="Degraded"}) == 1
+          or max by (volume, pvc, pvc_namespace) (ballast_volume_cause{cause=~"ReplicasMissing|WitnessMissing|BlocksLost"}) == 1
+          and on (volume) ballast_volume_cause{cause="Standby"} == 1
         for: 15m
         labels: {severity: warning}
         annotations:
@@ -29,10 +32,11 @@ groups:
         expr: |
           max by (volume, pvc, pvc_namespace) (ballast_volume_phase{phase=~"Init|Unknown|Invalid"}) == 1
           unless on (volume) ballast_volume_restoring == 1
+          or max by (volume, pvc, pvc_namespace) (ballast_volume_cause{cause="Reverting"}) == 1
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: Volume {{ $labels.volume }} (PVC {{ $labels.pvc_namespace }}/{{ $labels.pvc }}) is not created yet, invalid, or in an unknown state.
+          summary: Volume {{ $labels.volume }} (PVC {{ $labels.pvc_namespace }}/{{ $labels.pvc }}) is not created yet, invalid, being reverted, or in an unknown state.
           runbook_url: docs/runbook.md#kubernetes-events-and-conditions
       - alert: BallastVolumeIOBlocked
         expr: |

@@ -1,5 +1,5 @@
 {{- /*
-Deleting a CRD deletes its objects, and the operator would then delete the data. The API server refuses that while a CStorPool
+Deleting a CRD deletes its objects, and the volumes then have to be adopted. The API server refuses that while a CStorPool
 exists: it evaluates the policy once for each pool. Without pools, or without their CRD, the policy refuses nothing.
 */}}
 {{- $supported := semverCompare ">=1.30-0" .Capabilities.KubeVersion.Version }}

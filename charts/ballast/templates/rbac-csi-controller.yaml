@@ -31,6 +31,10 @@ rules:
   - apiGroups: ["", events.k8s.io]
     resources: [events]
     verbs: [create, patch]
+  # A VolumeSnapshot that is deleted with its CRD keeps its data.
+  - apiGroups: [apiextensions.k8s.io]
+    resources: [customresourcedefinitions]
+    verbs: [get]
   # csi-provisioner. It puts finalizers on the source of a clone or restore.
   - apiGroups: [""]
     resources: [persistentvolumes]

@@ -174,6 +174,10 @@ rules:
   - apiGroups: [coordination.k8s.io]
     resources: [leases]
     verbs: [get]
+  # An object that is deleted with its CRD keeps its data.
+  - apiGroups: [apiextensions.k8s.io]
+    resources: [customresourcedefinitions]
+    verbs: [get]
   # Its own.
   - apiGroups: [""]
     resources: [namespaces]

@@ -112,9 +112,28 @@ causes! {
     NoStorageAddress,
     /// A pool reaches some of its peers only outside the storage network.
     StoragePeerUnreachable,
+
+    /// A volume is not served while a restore fills it.
+    Restoring,
+    /// A volume is not served, because its restore has failed or was deleted.
+    RestoreFailed,
+    /// A volume is not served while a revert holds it.
+    Reverting,
+    /// A volume is partly reverted, and nothing is finishing or undoing that.
+    RevertAbandoned,
+    /// A volume follows backups, and is not served until it is promoted.
+    Standby,
+    /// A pool keeps a replica from before a salvage, until an administrator discards it.
+    ReplicaKept,
 }
 
 impl Cause {
+    /// Whether it keeps a volume from being served on purpose.
+    #[doc(hidden)]
+    pub fn is_planned(self) -> bool {
+        matches!(self, Self::Restoring | Self::Reverting | Self::Standby)
+    }
+
     /// The inverse of [`Self::as_str`]. `None` for any other name, such as one from a later version.
     pub fn from_name(name: &str) -> Option<Self> {
         Self::ALL.iter().copied().find(|cause| cause.as_str() == name)

@@ -10,20 +10,17 @@ use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ballast_api::control::pool_control_client::PoolControlClient;
-use ballast_api::control::{Empty, PoolReport, PoolStatus, SnapshotRequest};
+use ballast_api::control::{PoolReport, PoolStatus, SnapshotRequest};
 use ballast_api::k8s::backup::VolumeBackupLocationSpec;
 use ballast_api::k8s::backup::extended;
 use ballast_backup::{BackupName, CloudRole, Credentials, Error, Location, Repository, Settings};
 use ballast_input::{KeyError, Keys, Warnings};
-use ballast_rpc::Endpoint;
-use ballast_rpc::control::{self, CHANGE_TIMEOUT, STATUS_TIMEOUT};
+use ballast_rpc::control::{self, CHANGE_TIMEOUT};
 use ballast_rpc::group_snapshot::{self, Member};
-use ballast_rpc::tls::Role;
+use ballast_rpc::internal::Client;
 use ballast_standby::Catalog;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
-use tonic::transport::Channel;
 
 use self::claim_url::ClaimUrl;
 use self::listing::{Lister, Listing, Query};
@@ -230,15 +227,12 @@ pub trait Services: Send + Sync + 'static {
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Network;
 
-async fn call_pool<T>(
-    endpoint: &str,
-    limit: Duration,
-    rpc: impl AsyncFnOnce(PoolControlClient<Channel>) -> Result<tonic::Response<T>, tonic::Status>,
-) -> Result<T, CallError> {
-    let failed = |problem: String| CallError::Unavailable(format!("pool {endpoint}: {problem}"));
-    let address = endpoint.parse::<Endpoint>().map_err(|error| failed(error.to_string()))?;
-    let result = control::call(Role::Pool, &address, limit, |channel| rpc(control::pool(channel))).await;
-    result.map_err(|error| failed(error.to_string()))
+fn pool(endpoint: &str) -> Result<Client<CallError>, CallError> {
+    Ok(Client::new(endpoint, endpoint.parse().map_err(|error| unavailable(endpoint, error))?, unavailable))
+}
+
+fn unavailable(endpoint: &str, error: impl std::fmt::Display) -> CallError {
+    CallError::Unavailable(format!("pool {endpoint}: {error}"))
 }
 
 #[tonic::async_trait]
@@ -248,15 +242,17 @@ impl Services for Network {
     }
 
     async fn pool_status(&self, endpoint: &str) -> Result<PoolStatus, CallError> {
-        call_pool(endpoint, STATUS_TIMEOUT, async |mut pool| pool.status(Empty {}).await).await
+        pool(endpoint)?.pool_status().await
     }
 
     async fn pool_report(&self, endpoint: &str) -> Result<PoolReport, CallError> {
-        call_pool(endpoint, STATUS_TIMEOUT, async |pool| control::report(pool).await).await
+        pool(endpoint)?.pool_report().await
     }
 
     async fn change_snapshot(&self, endpoint: &str, request: SnapshotRequest) -> Result<(), CallError> {
-        call_pool(endpoint, CHANGE_TIMEOUT, async |mut pool| pool.change_snapshot(request).await).await.map(drop)
+        // A rollback may take hours. It continues in the pool, and must not hold up the other reverts.
+        let changed = tokio::time::timeout(CHANGE_TIMEOUT, pool(endpoint)?.change_snapshot(request)).await;
+        changed.map_err(|_| unavailable(endpoint, control::Error::Timeout(CHANGE_TIMEOUT)))?
     }
 
     async fn list(&self, bucket: &Bucket) -> Result<Vec<String>, CallError> {

@@ -13,6 +13,8 @@
 mod client;
 mod compat;
 pub mod decode;
+#[doc(hidden)]
+pub mod definition;
 mod events;
 pub mod finalizer;
 pub mod lease;

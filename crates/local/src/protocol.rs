@@ -18,6 +18,7 @@ use std::time::Duration;
 
 use ballast_api::{Frontend, PoolId, VolumeId};
 use ballast_rpc::accept::{Acceptor, Limits, Slot};
+use ballast_rpc::internal::VERIFY_TIMEOUT;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
@@ -35,7 +36,6 @@ use crate::names::VolumeName;
 use crate::report::{
     RepairProgress, SalvageReport, ScrubAction, ScrubReport, SnapshotReport, StatusReport, VerificationReport,
 };
-use crate::rpc::VERIFY_TIMEOUT;
 
 const VERSION: u32 = 1;
 /// Name of the supervisor's own socket.

@@ -3,7 +3,7 @@
 use std::fmt::Debug;
 
 use k8s_openapi::NamespaceResourceScope;
-use kube::api::{DeleteParams, Patch, PatchParams, PostParams};
+use kube::api::{DeleteParams, ListParams, Patch, PatchParams, PostParams};
 use kube::{Api, Client, Resource, ResourceExt as _};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -60,6 +60,25 @@ pub(crate) async fn ensure<K: Object>(api: &Api<K>, wanted: &K, current: Option<
     }
     value["metadata"]["annotations"][APPLIED] = json!(digest);
     api.patch(&wanted.name_any(), &PatchParams::apply(MANAGER).force(), &Patch::Apply(value)).await
+}
+
+/// Reads an object. Unlike `get_opt`, it also returns `None` if the CRD is missing.
+pub(crate) async fn get<K: Clone + DeserializeOwned + Debug>(api: &Api<K>, name: &str) -> kube::Result<Option<K>> {
+    match api.get(name).await {
+        Err(error) if is_code(&error, 404) => Ok(None),
+        other => other.map(Some),
+    }
+}
+
+/// Like `list`, but empty if the CRD is missing.
+pub(crate) async fn list<K: Clone + DeserializeOwned + Debug>(
+    api: &Api<K>,
+    which: &ListParams,
+) -> kube::Result<Vec<K>> {
+    match api.list(which).await {
+        Err(error) if is_code(&error, 404) => Ok(Vec::new()),
+        other => other.map(|list| list.items),
+    }
 }
 
 /// Creates the object. Returns false if the name already exists.

@@ -8,7 +8,8 @@ use ballast_api::k8s::config::Config;
 use ballast_api::k8s::records::{AllowedTopologies, Origin, Placement, Record as _};
 use ballast_api::k8s::{CStorPool, CStorVolume, CStorVolumeReplica, labels, quantity};
 use ballast_api::placement::{DataLocality, Rules};
-use ballast_api::{Cause, PoolId, ReplicaId, ReplicaRole, VolumeId};
+use ballast_api::{PoolId, ReplicaId, ReplicaRole, VolumeId};
+use ballast_planner::internal::space;
 use ballast_planner::layout::{Availability, Layout, Mobility, Pool, Volume, history_bytes};
 use ballast_planner::moves::SETTLE;
 use k8s_openapi::api::core::v1::Node;
@@ -265,8 +266,8 @@ impl<'a> Builder<'a> {
         entry.excluded.extend(self.statuses_of(volume).iter().map(|(pool, _)| *pool));
         entry.excluded.extend(volume_id(volume).ok().and_then(|id| self.deletions.get(&id)).into_iter().flatten());
         entry.leader = self.statuses_of(volume).iter().find(|(_, replica)| replica.is_leader()).map(|(pool, _)| *pool);
-        let data = |replica: &ReplicaStatus| replica.allocated_bytes + replica.shared_bytes;
-        entry.data_bytes = self.statuses_of(volume).iter().map(|(_, replica)| data(replica)).max().unwrap_or(0);
+        let copies = self.statuses_of(volume).iter().map(|(_, replica)| space::copy_bytes(replica));
+        entry.data_bytes = copies.max().unwrap_or(0);
         let histories = self.statuses_of(volume).iter().map(|(_, replica)| history_bytes(replica));
         entry.history_bytes = histories.max().unwrap_or(0);
         entry
@@ -283,9 +284,7 @@ impl<'a> Builder<'a> {
             let pool = &mut self.pools[index];
             let is_missing = held(index).is_none() && pool.availability != Availability::Unreachable;
             if reserved.contains(&index) || is_missing || held(index).is_some_and(is_learner) {
-                let missing = entry.data_bytes.saturating_sub(held(index).map_or(0, |replica| replica.allocated_bytes));
-                pool.used_bytes = pool.used_bytes.saturating_add(missing);
-                pool.writable_bytes = pool.writable_bytes.saturating_sub(missing);
+                space::add_rebuild(pool, entry.data_bytes, held(index));
                 pool.busy |= !statuses.is_empty();
             }
         }
@@ -320,31 +319,22 @@ impl<'a> Builder<'a> {
 }
 
 fn describe_pool(object: &CStorPool, node: Option<&Node>, status: Option<&PoolStatus>, context: &Context) -> Pool {
-    let mut pool = Pool::default();
+    let threshold = object.spec.pool_spec.ro_threshold_limit.and_then(|percent| u64::try_from(percent).ok());
+    let threshold = threshold.filter(|percent| (1..=100).contains(percent)).unwrap_or(DEFAULT_THRESHOLD_PERCENT);
+    let mut pool = status.map(|status| space::describe(status, threshold)).unwrap_or_default();
     (pool.name, pool.node, pool.labels) = (object.name_any(), object.spec.host_name.clone(), object.labels().clone());
     pool.class = object.labels().get(labels::STORAGE_POOL_CLAIM).cloned().unwrap_or_default();
     pool.node_labels = node.map(|node| node.labels().clone()).unwrap_or_default();
     let percent = provisioning_percent(object).ok().flatten().unwrap_or(context.features.over_provisioning_percent);
-    let Some(status) = status else {
-        pool.availability = Availability::Unreachable;
-        return pool;
-    };
-    pool.provisioning_percent = Some(percent).filter(|percent| *percent > 0);
-    // A full pool must stay in play, as the source of moves.
-    let is_impaired = Cause::of_pool(status).iter().any(|cause| !matches!(cause, Cause::PoolFull | Cause::Filling));
+    pool.provisioning_percent = Some(percent).filter(|percent| *percent > 0 && status.is_some());
     pool.availability = match node {
+        _ if status.is_none() => Availability::Unreachable,
         _ if is_unschedulable(object) => Availability::Closed,
         Some(node) if is_cordoned(node) && context.is_ephemeral(node) => Availability::Closed,
         Some(node) if is_cordoned(node) => Availability::Cordoned,
-        Some(_) if !is_impaired => Availability::Open,
-        _ => Availability::Unsettled,
+        Some(_) => pool.availability,
+        None => Availability::Unsettled,
     };
-    pool.capacity_bytes = status.capacity_bytes;
-    pool.used_bytes = status.allocated_bytes.saturating_sub(status.deleted_bytes);
-    let threshold = object.spec.pool_spec.ro_threshold_limit.and_then(|percent| u64::try_from(percent).ok());
-    let threshold = threshold.filter(|percent| (1..=100).contains(percent)).unwrap_or(DEFAULT_THRESHOLD_PERCENT);
-    let below_threshold = (status.capacity_bytes / 100 * threshold).saturating_sub(status.allocated_bytes);
-    pool.writable_bytes = if status.read_only { 0 } else { below_threshold.min(status.free_bytes) };
     pool
 }
 

@@ -25,6 +25,7 @@
 //! * A replica that may have voted is never recreated under the same id.
 //! * Nothing is inferred about the contents of a pool that has not responded.
 //! * No finalizer waits for a dead process.
+//! * The loss of an object deletes no data; see `lost` and `volumes::deletion`.
 
 mod api;
 mod attachments;
@@ -39,6 +40,7 @@ mod heartbeats;
 mod host_ports;
 mod ids;
 mod layout;
+mod lost;
 mod nodes;
 mod objects;
 pub mod observe;
@@ -196,6 +198,8 @@ async fn run_controllers(
     tokio::select! {
         _ = futures_util::future::join4(clusters, claims, pools, volumes) => {}
         () = rebalance::run(&context) => {}
+        () = volumes::description::run(&context) => {}
+        () = volumes::orphans::run(&context) => {}
         () = volumes::history::run(&context) => {}
         () = volumes::kept::run(&context) => {}
         () = volumes::triggers::run(&context) => {}

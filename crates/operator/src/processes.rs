@@ -5,26 +5,20 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use ballast_api::VolumeId;
-use ballast_api::attachment::target_attachments_client::TargetAttachmentsClient;
-use ballast_api::attachment::target_sessions_client::TargetSessionsClient;
 use ballast_api::attachment::{ProbeRequest, ReplaceRequest, VersionRequest};
-use ballast_api::control::pool_recovery_client::PoolRecoveryClient;
 use ballast_api::control::{
-    AddLearnerRequest, ChangeVotersRequest, CreateReplicaRequest, Empty, FormGroupRequest, FreezeHistoryRequest,
+    AddLearnerRequest, ChangeVotersRequest, CreateReplicaRequest, Description, FormGroupRequest, FreezeHistoryRequest,
     GrowVolumeRequest, PeerTable, PoolReport, PoolStatus, RemoveLearnerRequest, ReplicaStatus, RetireReplicaRequest,
-    RewindWindowRequest, SalvageRequest, TargetStatus, Timeline, TransferLeadershipRequest, VolumeRef, VolumeTable,
+    RewindWindowRequest, SalvageRequest, SetDescriptionRequest, TargetStatus, Timeline, TransferLeadershipRequest,
+    VolumeRef, VolumeTable,
 };
-use ballast_rpc::Endpoint;
-use ballast_rpc::control::{self, CHANGE_TIMEOUT};
-use ballast_rpc::tls::Role;
+use ballast_rpc::control;
+use ballast_rpc::internal::Client;
 use ballast_share::probe::{self, ClientState};
 use tonic::Code;
-use tonic::transport::Channel;
 
 /// The timeout for status polls and peer updates.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
-/// The timeout for a probe, which a target gives up after 5 s.
-const PROBE_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// A failed RPC.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -115,6 +109,16 @@ pub trait Processes: Send + Sync + 'static {
     async fn freeze_history(&self, endpoint: &str, _request: FreezeHistoryRequest) -> CallResult<()> {
         Err(unsupported(endpoint, "frozen history"))
     }
+    /// Stores the Kubernetes objects of a volume beside its replica.
+    #[doc(hidden)]
+    async fn set_description(&self, endpoint: &str, _request: SetDescriptionRequest) -> CallResult<()> {
+        Err(unsupported(endpoint, "a description"))
+    }
+    /// Returns what [`Self::set_description`] has stored.
+    #[doc(hidden)]
+    async fn description(&self, endpoint: &str, _volume: VolumeRef) -> CallResult<Description> {
+        Err(unsupported(endpoint, "a description"))
+    }
     /// Returns the status of a target and its volumes.
     async fn target_status(&self, endpoint: &str) -> CallResult<TargetStatus>;
     /// Sets the volumes that a target serves.
@@ -150,158 +154,94 @@ fn unsupported(endpoint: &str, what: &str) -> CallError {
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Grpc;
 
-async fn call<T, F>((role, endpoint): (Role, &str), timeout_after: Duration, rpc: F) -> CallResult<T>
-where
-    F: AsyncFnOnce(Channel) -> Result<tonic::Response<T>, tonic::Status>,
-{
-    let unreachable = |reason: String| CallError::Unreachable { endpoint: endpoint.to_owned(), reason };
-    let address = endpoint.parse::<Endpoint>().map_err(|error| unreachable(error.to_string()))?;
-    control::call(role, &address, timeout_after, rpc).await.map_err(|error| match &error {
-        control::Error::Connect(error) => unreachable(control::root_cause(error)),
-        control::Error::Timeout(_) => unreachable(error.to_string()),
-        control::Error::Status(status) => match status.code() {
-            // The connection broke during the call.
-            Code::Unavailable if status.metadata().is_empty() => unreachable(error.to_string()),
-            code => CallError::Refused { endpoint: endpoint.to_owned(), code, message: error.to_string() },
-        },
-    })
+fn client(endpoint: &str) -> CallResult<Client<CallError>> {
+    let address = endpoint.parse().map_err(|error| unreachable(endpoint, error))?;
+    Ok(Client::new(endpoint, address, failure).with_status_timeout(STATUS_TIMEOUT))
 }
 
-#[tonic::async_trait]
-impl Processes for Grpc {
-    async fn attachments_version(&self, endpoint: &str, request: VersionRequest) -> CallResult<u64> {
-        let rpc = async |channel| TargetAttachmentsClient::new(channel).get_version(request).await;
-        Ok(call((Role::Target, endpoint), STATUS_TIMEOUT, rpc).await?.version)
-    }
+fn unreachable(endpoint: &str, reason: impl ToString) -> CallError {
+    CallError::Unreachable { endpoint: endpoint.to_owned(), reason: reason.to_string() }
+}
 
-    async fn replace_attachments(&self, endpoint: &str, request: ReplaceRequest) -> CallResult<()> {
-        let rpc = async |channel| TargetAttachmentsClient::new(channel).replace(request).await;
-        call((Role::Target, endpoint), CHANGE_TIMEOUT, rpc).await.map(drop)
+fn failure(endpoint: &str, error: control::Error) -> CallError {
+    match &error {
+        control::Error::Connect(error) => unreachable(endpoint, control::root_cause(error)),
+        control::Error::Timeout(_) => unreachable(endpoint, error),
+        control::Error::Status(status) => match status.code() {
+            // The connection broke during the call.
+            Code::Unavailable if status.metadata().is_empty() => unreachable(endpoint, error),
+            code => CallError::Refused { endpoint: endpoint.to_owned(), code, message: error.to_string() },
+        },
     }
+}
 
-    async fn probe_initiator(&self, endpoint: &str, request: ProbeRequest) -> CallResult<bool> {
-        let rpc = async |channel| TargetSessionsClient::new(channel).probe(request).await;
-        Ok(call((Role::Target, endpoint), PROBE_TIMEOUT, rpc).await?.alive)
-    }
-
-    async fn probe_nfs_client(&self, server: SocketAddr, client: &str) -> CallResult<ClientState> {
-        let result = probe::send(server, client).await;
-        result.map_err(|error| CallError::Unreachable { endpoint: server.to_string(), reason: error.to_string() })
-    }
-
-    async fn salvage(&self, endpoint: &str, request: SalvageRequest) -> CallResult<()> {
-        call((Role::Pool, endpoint), CHANGE_TIMEOUT, async |channel| {
-            PoolRecoveryClient::new(channel).salvage(request).await
-        })
-        .await
-        .map(drop)
-    }
-
-    async fn pool_status(&self, endpoint: &str) -> CallResult<PoolStatus> {
-        call((Role::Pool, endpoint), STATUS_TIMEOUT, async |channel| control::pool(channel).status(Empty {}).await)
-            .await
-    }
-
-    async fn pool_report(&self, endpoint: &str) -> CallResult<PoolReport> {
-        let rpc = async |channel| control::brief_report(control::pool(channel), None).await;
-        let mut report = call((Role::Pool, endpoint), STATUS_TIMEOUT, rpc).await?;
-        // An older pool sends all snapshots.
-        for replica in report.status.iter_mut().flat_map(|status| &mut status.replicas) {
-            replica.snapshots = replica.snapshots.split_off(replica.snapshots.len().saturating_sub(1));
+/// Implements [`Processes`] for [`Grpc`]. The methods before the braces only call the client's of the same name.
+macro_rules! forward {
+    ($($name:ident($request:ty) -> $response:ty;)* { $($others:tt)* }) => {
+        #[tonic::async_trait]
+        impl Processes for Grpc {
+            $(async fn $name(&self, endpoint: &str, request: $request) -> CallResult<$response> {
+                client(endpoint)?.$name(request).await
+            })*
+            $($others)*
         }
-        Ok(report)
-    }
+    };
+}
 
-    async fn replica_status(&self, endpoint: &str, volume: VolumeId) -> CallResult<Option<ReplicaStatus>> {
-        let rpc = async |channel| control::brief_report(control::pool(channel), Some(volume)).await;
-        Ok(replica_in(call((Role::Pool, endpoint), STATUS_TIMEOUT, rpc).await?.status.unwrap_or_default(), volume))
-    }
-
-    async fn rewind_timeline(&self, endpoint: &str, volume: VolumeRef) -> CallResult<Timeline> {
-        let rpc = async |channel| control::pool(channel).rewind_timeline(volume).await;
-        call((Role::Pool, endpoint), CHANGE_TIMEOUT, rpc).await
-    }
-
-    async fn freeze_history(&self, endpoint: &str, request: FreezeHistoryRequest) -> CallResult<()> {
-        let rpc = async |channel| control::pool(channel).freeze_history(request).await;
-        call((Role::Pool, endpoint), CHANGE_TIMEOUT, rpc).await.map(drop)
-    }
-
-    async fn set_peers(&self, endpoint: &str, peers: PeerTable) -> CallResult<()> {
-        call((Role::Pool, endpoint), STATUS_TIMEOUT, async |channel| control::pool(channel).set_peers(peers).await)
-            .await?;
-        Ok(())
-    }
-
-    async fn create_replica(&self, endpoint: &str, request: CreateReplicaRequest) -> CallResult<()> {
-        let rpc = async |channel| control::pool(channel).create_replica(request).await;
-        call((Role::Pool, endpoint), CHANGE_TIMEOUT, rpc).await?;
-        Ok(())
-    }
-
-    async fn form_group(&self, endpoint: &str, request: FormGroupRequest) -> CallResult<()> {
-        call((Role::Pool, endpoint), CHANGE_TIMEOUT, async |channel| control::pool(channel).form_group(request).await)
-            .await?;
-        Ok(())
-    }
-
-    async fn retire_replica(&self, endpoint: &str, request: RetireReplicaRequest) -> CallResult<()> {
-        let rpc = async |channel| control::pool(channel).retire_replica(request).await;
-        call((Role::Pool, endpoint), CHANGE_TIMEOUT, rpc).await.map(|_| ())
-    }
-
-    async fn delete_replica(&self, endpoint: &str, volume: VolumeRef) -> CallResult<()> {
-        let rpc = async |channel| control::pool(channel).delete_replica(volume).await;
-        match call((Role::Pool, endpoint), CHANGE_TIMEOUT, rpc).await {
-            Err(error) if error.is(Code::NotFound) => Ok(()),
-            other => other.map(|_| ()),
+forward! {
+    set_peers(PeerTable) -> ();
+    create_replica(CreateReplicaRequest) -> ();
+    form_group(FormGroupRequest) -> ();
+    delete_replica(VolumeRef) -> ();
+    retire_replica(RetireReplicaRequest) -> ();
+    add_learner(AddLearnerRequest) -> ();
+    change_voters(ChangeVotersRequest) -> ();
+    remove_learner(RemoveLearnerRequest) -> ();
+    grow_volume(GrowVolumeRequest) -> ();
+    salvage(SalvageRequest) -> ();
+    transfer_leadership(TransferLeadershipRequest) -> ();
+    set_rewind_window(RewindWindowRequest) -> ();
+    rewind_timeline(VolumeRef) -> Timeline;
+    freeze_history(FreezeHistoryRequest) -> ();
+    set_description(SetDescriptionRequest) -> ();
+    description(VolumeRef) -> Description;
+    set_volumes(VolumeTable) -> ();
+    {
+        async fn pool_status(&self, endpoint: &str) -> CallResult<PoolStatus> {
+            client(endpoint)?.pool_status().await
         }
-    }
 
-    async fn add_learner(&self, endpoint: &str, request: AddLearnerRequest) -> CallResult<()> {
-        let rpc = async |channel| control::pool(channel).add_learner(request).await;
-        call((Role::Pool, endpoint), CHANGE_TIMEOUT, rpc).await?;
-        Ok(())
-    }
+        async fn pool_report(&self, endpoint: &str) -> CallResult<PoolReport> {
+            let mut report = client(endpoint)?.brief_report(None).await?;
+            // An older pool sends all snapshots.
+            for replica in report.status.iter_mut().flat_map(|status| &mut status.replicas) {
+                replica.snapshots = replica.snapshots.split_off(replica.snapshots.len().saturating_sub(1));
+            }
+            Ok(report)
+        }
 
-    async fn change_voters(&self, endpoint: &str, request: ChangeVotersRequest) -> CallResult<()> {
-        let rpc = async |channel| control::pool(channel).change_voters(request).await;
-        call((Role::Pool, endpoint), CHANGE_TIMEOUT, rpc).await?;
-        Ok(())
-    }
+        async fn replica_status(&self, endpoint: &str, volume: VolumeId) -> CallResult<Option<ReplicaStatus>> {
+            Ok(replica_in(client(endpoint)?.brief_report(Some(volume)).await?.status.unwrap_or_default(), volume))
+        }
 
-    async fn remove_learner(&self, endpoint: &str, request: RemoveLearnerRequest) -> CallResult<()> {
-        let rpc = async |channel| control::pool(channel).remove_learner(request).await;
-        call((Role::Pool, endpoint), CHANGE_TIMEOUT, rpc).await?;
-        Ok(())
-    }
+        async fn target_status(&self, endpoint: &str) -> CallResult<TargetStatus> {
+            client(endpoint)?.target_status().await
+        }
 
-    async fn grow_volume(&self, endpoint: &str, request: GrowVolumeRequest) -> CallResult<()> {
-        let rpc = async |channel| control::pool(channel).grow_volume(request).await;
-        call((Role::Pool, endpoint), CHANGE_TIMEOUT, rpc).await?;
-        Ok(())
-    }
+        async fn attachments_version(&self, endpoint: &str, request: VersionRequest) -> CallResult<u64> {
+            Ok(client(endpoint)?.attachments_version(request).await?.version)
+        }
 
-    async fn transfer_leadership(&self, endpoint: &str, request: TransferLeadershipRequest) -> CallResult<()> {
-        let rpc = async |channel| control::pool(channel).transfer_leadership(request).await;
-        call((Role::Pool, endpoint), CHANGE_TIMEOUT, rpc).await?;
-        Ok(())
-    }
+        async fn replace_attachments(&self, endpoint: &str, request: ReplaceRequest) -> CallResult<()> {
+            client(endpoint)?.replace_attachments(request).await.map(drop)
+        }
 
-    async fn set_rewind_window(&self, endpoint: &str, request: RewindWindowRequest) -> CallResult<()> {
-        let rpc = async |channel| control::pool(channel).set_rewind_window(request).await;
-        call((Role::Pool, endpoint), CHANGE_TIMEOUT, rpc).await?;
-        Ok(())
-    }
+        async fn probe_initiator(&self, endpoint: &str, request: ProbeRequest) -> CallResult<bool> {
+            Ok(client(endpoint)?.probe_initiator(request).await?.alive)
+        }
 
-    async fn target_status(&self, endpoint: &str) -> CallResult<TargetStatus> {
-        call((Role::Target, endpoint), STATUS_TIMEOUT, async |channel| control::target(channel).status(Empty {}).await)
-            .await
-    }
-
-    async fn set_volumes(&self, endpoint: &str, volumes: VolumeTable) -> CallResult<()> {
-        let rpc = async |channel| control::target(channel).set_volumes(volumes).await;
-        call((Role::Target, endpoint), CHANGE_TIMEOUT, rpc).await?;
-        Ok(())
+        async fn probe_nfs_client(&self, server: SocketAddr, client: &str) -> CallResult<ClientState> {
+            probe::send(server, client).await.map_err(|error| unreachable(&server.to_string(), error))
+        }
     }
 }

@@ -7,6 +7,7 @@
 use ballast_api::ReplicaRole;
 use ballast_api::control::{Member, ReplicaStatus, RetireReplicaRequest, VolumeRef};
 
+use crate::internal::lineage;
 use crate::view::{Group, Replica, View};
 
 /// The request that deletes a former member of `group`. Without a group, it deletes only a replica that
@@ -24,7 +25,7 @@ pub fn retirement(replica: VolumeRef, group: Option<&Group>) -> RetireReplicaReq
 /// A drop can rest on the report of a deposed leader, whose successor has made the replica a voter. An audit does
 /// not notice that, because it compares only data.
 pub fn may_vote<'a>(replica: u64, mut statuses: impl Iterator<Item = &'a ReplicaStatus> + Clone) -> bool {
-    let Some(leader) = statuses.clone().filter(|status| status.is_leader()).max_by_key(|status| status.term) else {
+    let Some(((), leader)) = lineage::leader(statuses.clone().map(|status| ((), status)), |_| true) else {
         return true;
     };
     let is_deposed = statuses.any(|status| {

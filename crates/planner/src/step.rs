@@ -67,7 +67,7 @@ fn waiting(text: impl Into<String>) -> Plan {
 /// The next step towards `wanted` replicas, for a volume whose group has been formed. A replica
 /// whose pool has not responded for `grace` is replaced.
 pub fn plan(view: &View, wanted: usize, grace: Duration) -> Plan {
-    let Some(group) = &view.group else { return without_leader(view) };
+    let Some(group) = &view.group else { return waiting(why_no_leader(view)) };
     // A partitioned leader keeps its role for a while, and its report of the others may be stale.
     if !group.has_quorum() {
         return waiting("the leader cannot reach a majority of the replicas");
@@ -85,17 +85,20 @@ pub fn plan(view: &View, wanted: usize, grace: Duration) -> Plan {
 }
 
 /// Membership cannot change until a majority of the voters has elected a leader.
-fn without_leader(view: &View) -> Plan {
+pub(crate) fn why_no_leader(view: &View) -> String {
+    let all = view.replicas.len();
     match view.replicas.iter().filter(|replica| !replica.here()).count() {
-        0 => waiting("leader election in progress"),
-        1 if view.replicas.iter().any(|replica| replica.is_witness() && replica.here()) => waiting(
-            "no leader: if this persists, the unavailable replica has writes that the other lacks; \
-             restore its pool",
+        0 => {
+            String::from("no leader: an election takes seconds; if this persists, check the network between the pools")
+        }
+        1 if view.replicas.iter().any(|replica| replica.is_witness() && replica.here()) => String::from(
+            "no leader: if this persists, the unavailable replica has writes that the other lacks; restore its pool",
         ),
-        unavailable => waiting(format!(
-            "no quorum: {unavailable} of {} replicas are not responding; restore their pools",
-            view.replicas.len()
-        )),
+        down if 2 * down < all => format!(
+            "no leader: {down} of {all} replicas are not responding; if this persists, restore their pools, and check \
+             the network between the others"
+        ),
+        down => format!("no quorum: {down} of {all} replicas are not responding; restore their pools"),
     }
 }
 

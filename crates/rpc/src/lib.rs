@@ -9,6 +9,8 @@ pub mod control;
 mod endpoint;
 pub mod framed;
 pub mod group_snapshot;
+#[doc(hidden)]
+pub mod internal;
 mod listen;
 #[cfg(feature = "sim")]
 pub mod sim;

@@ -8,11 +8,13 @@ use ballast_api::control::{
     ReplicaStatus, SnapshotRef, VolumeRef,
 };
 use ballast_api::{ReplicaId, VolumeId};
+use ballast_planner::internal::membership::{Action, Goal, Pools, is_damaged};
+use ballast_planner::internal::{lineage, removal};
 use ballast_planner::moves::{Move, Progress};
-use ballast_planner::repair::{Action, dropped_voter, resolve};
-use ballast_planner::step::{Plan, Step, plan};
-use ballast_planner::view::{Group, Replica, State, View, is_led_by};
-use ballast_planner::{gate, witness};
+use ballast_planner::repair::Role;
+use ballast_planner::step::{Plan, Step};
+use ballast_planner::view::{Group, Replica, State, View};
+use ballast_planner::witness;
 use tonic::Request;
 
 use crate::client::BLOCKS;
@@ -41,6 +43,31 @@ pub(crate) struct Controller {
     grace: Duration,
     objects: Vec<Object>,
     last_id: u64,
+}
+
+/// The first node that could take a member, and the volume's replica on each node.
+struct FreeNode<'a>(Option<usize>, &'a [Option<ReplicaStatus>]);
+
+impl FreeNode<'_> {
+    fn holder(&self, replica: u64) -> Option<usize> {
+        self.1.iter().position(|status| status.as_ref().is_some_and(|status| status.replica == replica))
+    }
+}
+
+impl Pools for FreeNode<'_> {
+    type Pool = usize;
+
+    fn free(&mut self, _: Role) -> Option<usize> {
+        self.0
+    }
+
+    fn could_hold_data(&self, _: &Replica) -> bool {
+        true
+    }
+
+    fn can_readmit(&self, replica: u64) -> bool {
+        self.holder(replica).is_some()
+    }
 }
 
 /// The node with the leader of the highest term.
@@ -102,10 +129,12 @@ impl Controller {
         if self.is_paused {
             return;
         }
-        let leader = leader_among(statuses);
+        let found = statuses.iter().enumerate().filter_map(|(at, status)| Some((at, status.as_ref()?)));
+        let leader = lineage::leader(found, |status| self.is_recorded(status));
         let mut view = self.view(nodes, statuses, leader.map(|(_, status)| status), now);
-        let has_strays = self.retire_strays(nodes, statuses, view.group.as_ref());
-        let next = self.plan(&mut view);
+        let has_strays = self.retire_strays(nodes, statuses);
+        let goal = self.goal(&mut view, statuses);
+        let next = goal.plan(&view);
         let is_free = |at: &usize| {
             nodes[*at].process.is_some()
                 && statuses[*at].is_none()
@@ -122,14 +151,11 @@ impl Controller {
             return self.start_move(from, to, now);
         }
         tracing::debug!(now, ?next, ?statuses);
-        if next.step == Some(Step::AddReplica)
-            && free.is_none()
-            && let Some(id) = dropped_voter(&view)
-            && let Some(node) = statuses.iter().position(|status| status.as_ref().is_some_and(|s| s.replica == id))
-        {
-            return self.objects.push(Object { id, node, heard_at: now });
-        }
-        let step = match resolve(&view, self.wanted, next.step, |_| free, |_| true) {
+        let mut pools = FreeNode(free, statuses);
+        let step = match goal.resolve(&view, next.step, &mut pools) {
+            Action::Readmit(id) => {
+                return self.objects.push(Object { id, node: pools.holder(id).unwrap(), heard_at: now });
+            }
             Action::Add(role, node) => {
                 self.last_id += 1;
                 Some(self.add(role.replica_id(self.last_id), node, now))
@@ -143,14 +169,21 @@ impl Controller {
         }
     }
 
-    fn plan(&mut self, view: &mut View) -> Plan {
-        let Some(moving) = self.moving else { return plan(view, self.wanted, self.grace) };
-        let progress = moving.progress(view);
-        moving.mark(view, progress);
-        if progress == Progress::Over {
-            self.moving = None;
+    fn is_recorded(&self, status: &ReplicaStatus) -> bool {
+        self.objects.iter().any(|object| object.id == status.replica)
+    }
+
+    fn goal(&mut self, view: &mut View, statuses: &[Option<ReplicaStatus>]) -> Goal {
+        let moving = self.moving;
+        if let Some(moving) = moving {
+            let progress = moving.progress(view);
+            moving.mark(view, progress);
+            if progress == Progress::Over {
+                self.moving = None;
+            }
         }
-        moving.plan(view, self.wanted, self.grace)
+        let is_damaged = is_damaged(statuses.iter().flatten().filter(|status| self.is_recorded(status)));
+        Goal::new(view, self.wanted, is_damaged, self.grace).with_move(moving)
     }
 
     fn start_move(&mut self, from: usize, to: usize, now: u64) {
@@ -197,27 +230,21 @@ impl Controller {
             }
         };
         let replicas = self.objects.iter_mut().map(replica).collect();
-        let is_recorded = |status: &ReplicaStatus| self.objects.iter().any(|object| object.id == status.replica);
-        let mut recorded = statuses.iter().flatten().filter(|status| is_recorded(status));
-        let leader = leader.filter(|leader| recorded.any(|status| is_led_by(status, leader)));
         let is_voter = |leader: &ReplicaStatus| leader.members.iter().any(|m| m.replica == leader.replica && m.voter);
-        self.met_dropped_leader |= leader.is_some_and(|leader| !is_recorded(leader) && is_voter(leader));
+        self.met_dropped_leader |= leader.is_some_and(|leader| !self.is_recorded(leader) && is_voter(leader));
         View { replicas, group: leader.map(|leader| Group::led_by(leader, String::new())), ..View::default() }
     }
 
-    fn retire_strays(&self, nodes: &[Node], statuses: &[Option<ReplicaStatus>], group: Option<&Group>) -> bool {
+    fn retire_strays(&self, nodes: &[Node], statuses: &[Option<ReplicaStatus>]) -> bool {
         let mut found = false;
         for (at, status) in statuses.iter().enumerate() {
             if let Some(status) = status
                 && self.objects.iter().all(|object| object.node != at)
             {
                 found = true;
-                if gate::may_vote(status.replica, statuses.iter().flatten()) {
-                    continue;
-                }
                 let request =
                     VolumeRef { volume: self.volume.to_bytes(), replica: status.replica, ..Default::default() };
-                let request = gate::retirement(request, group);
+                let Ok(request) = removal::retirement(request, statuses.iter().flatten()) else { continue };
                 nodes[at].call(|pool| async move { pool.retire_replica(Request::new(request)).await });
             }
         }

@@ -5,6 +5,7 @@ mod rng;
 mod s3;
 mod seaweedfs;
 mod seeds;
+pub mod situations;
 
 pub use minio::Minio;
 pub use rng::Rng;

@@ -26,6 +26,10 @@ fn fork() -> Result<Cluster> {
 
 fn salvage_the_newer_data(cluster: &mut Cluster) -> Result<()> {
     ballast(cluster, "volume salvage v --from pool-2 --yes")?;
+    wait_status(cluster, "the volume is served", |status| status["volumes"][0]["state"] == "Degraded")?;
+    for pool in ["pool-0", "pool-1"] {
+        ballast(cluster, &format!("volume discard-replica v --pool {pool} --yes"))?;
+    }
     ballast(cluster, "volume repair v")?;
     ensure!(cluster.wait_whole(TIMEOUT)?.volumes[0].replicas.len() == 3);
     io(&cluster.url("v"), "read -P 2", 0..1).map(drop)

@@ -68,7 +68,19 @@ pub(crate) fn a_returning_majority_does_not_undo_a_salvage() -> TestResult {
     cluster.kill_everything()?;
     plug_in(&cluster, "pool-1")?;
     plug_in(&cluster, "pool-2")?;
-    cluster.up()?;
+    let _up = Degraded::up(&cluster)?;
+    wait_status(&cluster, "both replicas are kept", |status| {
+        let volume = &status["volumes"][0];
+        volume["state"] == "Degraded"
+            && volume["detail"].to_string().contains("kept in pool-")
+            && status["pools"].as_array().is_some_and(|pools| pools.iter().all(|pool| pool["replicas"] == 1))
+    })?;
+    io(&url, "read -P 3", 0..2)?;
+    refused(ballast(&cluster, "volume repair v"), "ballast volume discard-replica v")?;
+    for pool in ["pool-1", "pool-2"] {
+        ballast(&cluster, &format!("volume discard-replica v --pool {pool} --yes"))?;
+    }
+    ballast(&cluster, "volume repair v")?;
     // Read from a rebuilt replica.
     unplug(&cluster, "pool-0")?;
     for (pattern, range) in [(3, 0..2), (1, 2..4), (0, 4..16)] {

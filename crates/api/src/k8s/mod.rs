@@ -19,6 +19,8 @@ pub mod disk;
 pub mod frontend;
 pub mod history;
 pub mod labels;
+#[doc(hidden)]
+pub mod orphan;
 pub mod policy;
 pub mod pool;
 pub mod pool_cluster;

@@ -112,6 +112,14 @@ pub const SALVAGE_FROM: &str = "openebs.io/salvage-from";
 /// Annotation "true": carries out the salvage of [`SALVAGE_FROM`].
 pub const SALVAGE_CONFIRM: &str = "openebs.io/salvage-confirm";
 
+/// Annotation of the operator: what the report that a confirmation would answer is about.
+#[doc(hidden)]
+pub const SALVAGE_REPORTED: &str = "openebs.io/salvage-reported";
+
+/// Annotation on a CStorPool: why the operator has withdrawn the last request to delete a replica.
+#[doc(hidden)]
+pub const DISCARD_REFUSED: &str = "openebs.io/discard-refused";
+
 /// Annotation with the id of a volume that exists in the pools: the CStorVolume adopts that volume.
 pub const ADOPT: &str = "openebs.io/adopt";
 

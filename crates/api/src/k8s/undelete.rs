@@ -24,6 +24,10 @@ pub struct Kept {
     pub persistent_volume: PersistentVolume,
     /// What is known of the deleted PVC.
     pub claim: PersistentVolumeClaim,
+    /// The pools that were short of space, and in which it has given up its replica.
+    #[doc(hidden)]
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub yielded: Vec<String>,
 }
 
 impl Kept {

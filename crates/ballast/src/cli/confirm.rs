@@ -1,7 +1,7 @@
 //! Asks on a terminal before a command discards data. Without a terminal, these commands run unasked.
 //!
 //! `volume delete`, `salvage` and `discard-replica` are stricter: they need `--yes` in scripts, and check it themselves.
-//! `volume set` asks by itself, because its question depends on the volume's present settings.
+//! `volume set` and `volume scale` ask by themselves, because their questions depend on the volume's present settings.
 
 use std::io::{self, IsTerminal as _, Write as _};
 

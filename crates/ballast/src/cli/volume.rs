@@ -174,6 +174,9 @@ pub(crate) struct VolumeScaleArgs {
     /// Number of replicas, 1 to 5
     #[arg(long, value_parser = clap::value_parser!(u8).range(1..=5))]
     pub(crate) replicas: u8,
+    /// Do not ask before deleting replicas
+    #[arg(long, short)]
+    pub(crate) yes: bool,
     #[command(flatten)]
     pub(crate) dir: DataDirArg,
 }

@@ -5,10 +5,10 @@ use std::time::{Duration, Instant};
 use anyhow::bail;
 use ballast_local::datadir::DataDir;
 use ballast_local::names::VolumeName;
-use ballast_local::protocol::{Request, Response, ask, remove_pool};
+use ballast_local::protocol::{Request, Response, ask, detailed_status, remove_pool};
 use ballast_local::report::RepairProgress;
 
-use crate::cli::{DataDirArg, PoolDrainArgs, PoolRemoveArgs, VolumeRepairArgs, VolumeScaleArgs};
+use crate::cli::{DataDirArg, PoolDrainArgs, PoolRemoveArgs, VolumeRepairArgs, VolumeScaleArgs, confirm};
 use crate::output::{command, progress};
 
 const POLL: Duration = Duration::from_millis(300);
@@ -20,6 +20,14 @@ pub(super) async fn repair(args: VolumeRepairArgs) -> anyhow::Result<()> {
 }
 
 pub(super) async fn scale(args: VolumeScaleArgs) -> anyhow::Result<()> {
+    if !args.yes && confirm::is_interactive() {
+        let volumes = detailed_status(&DataDir::new(&args.dir.data_dir)?).await?.report.volumes;
+        let present =
+            volumes.iter().find(|volume| volume.name == args.name.as_str()).map_or(0, |one| one.replicas.len());
+        if let surplus @ 1.. = present.saturating_sub(args.replicas.into()) {
+            confirm::require(&format!("Delete {surplus} of the {present} replicas of {}?", args.name))?;
+        }
+    }
     change(&args.dir, Request::ScaleVolume { name: args.name, replicas: args.replicas.into() }).await
 }
 

@@ -16,7 +16,7 @@ pub(super) async fn run(args: VolumeSalvageArgs) -> anyhow::Result<()> {
     };
     output.message(&format!("{from} holds volume {name} up to log entry {}.", report.last_index));
     output.message("Any later write is lost, even if it was acknowledged.");
-    output.message("The other replicas are excluded, and deleted when their pools are running:");
+    output.message("The other replicas are excluded, and kept until you discard them:");
     for (pool, last_index) in &report.others {
         output.message(&match last_index {
             Some(index) if *index > report.last_index => format!("  {pool}: NEWER, up to entry {index}"),
@@ -32,7 +32,10 @@ pub(super) async fn run(args: VolumeSalvageArgs) -> anyhow::Result<()> {
         bail!("nothing was changed; add --yes to salvage volume {name}");
     }
     output.message(&format!("Volume {name} is salvaged. Check its file system before you mount it."));
-    output.message(&format!("Replicas are being rebuilt; run `ballast volume repair {name}` to wait for them."));
+    output.message(&format!(
+        "Then free the other pools with `ballast volume discard-replica {name} --pool POOL`, and wait for the rebuilds \
+         with `ballast volume repair {name}`."
+    ));
     Ok(())
 }
 

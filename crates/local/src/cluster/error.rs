@@ -215,6 +215,8 @@ pub enum RepairError {
     NoQuorum(VolumeName),
     #[error("scaling would keep the leader's replica, which is damaged: {0}")]
     DamagedLeader(String),
+    #[error("the volume has damaged blocks, so it keeps all its replicas; see `ballast status`")]
+    Damaged,
 }
 
 /// A salvage was refused.

@@ -5,7 +5,8 @@
 //! change: close the volume -> check for sessions -> write the record -> update the targets
 //! ```
 
-use ballast_api::{Frontend, VolumeId};
+use ballast_api::{Cause, Frontend, VolumeId};
+use ballast_planner::internal::verdict::Hold;
 
 use super::Cluster;
 use super::error::{SnapshotError, VolumeError};
@@ -13,7 +14,6 @@ use super::model::Volume;
 use crate::backups::RestoreMarker;
 use crate::intents;
 use crate::names::VolumeName;
-use crate::report::{VolumeReport, VolumeState};
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum FrontendError {
@@ -79,16 +79,14 @@ impl Cluster {
         intents::frontend(&self.dir, id).write(record).await.map_err(SnapshotError::Intent)
     }
 
-    /// Sets the qualified name, and explains why a volume without a portal is offline.
-    pub(super) fn with_frontend(&self, id: VolumeId, report: VolumeReport) -> VolumeReport {
-        let frontend = match self.frontend(id) {
-            Ok(frontend) => frontend,
-            Err(error) => return VolumeReport { state: VolumeState::Offline, detail: error.to_string(), ..report },
+    /// Explains why a volume without a portal is not served.
+    pub(super) fn portal_hold(&self, volume: &Volume) -> Option<Hold> {
+        let text = match self.frontend(volume.id).map(|frontend| self.require_portal(frontend)) {
+            Ok(Ok(())) => return None,
+            Ok(Err(error)) => format!("{error}, or run `ballast volume set {} --protocol iscsi`", volume.name),
+            Err(error) => error.to_string(),
         };
-        let iqn = frontend.qualify(&report.name);
-        let Err(error) = self.require_portal(frontend) else { return VolumeReport { iqn, ..report } };
-        let detail = format!("{error}, or run `ballast volume set {} --protocol iscsi`", report.name);
-        VolumeReport { iqn, state: VolumeState::Offline, detail, ..report }
+        Some(Hold { cause: Cause::TargetNotServing, text })
     }
 }
 

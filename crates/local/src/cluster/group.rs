@@ -20,7 +20,7 @@ use tokio::time::Instant;
 use tonic::Code;
 
 use super::error::{SnapshotError, VolumeError};
-use super::leader::{Change, leader_among};
+use super::leader::{Change, leader_of};
 use super::reconcile::PoolScan;
 use super::{Cluster, Location};
 use crate::delay::doubled;
@@ -116,7 +116,7 @@ impl Cluster {
         if self.is_reverting(id) {
             return Err(SnapshotError::Reverting(volume.clone()).into());
         }
-        let leader = leader_among(scans.iter().map(|(scan, status)| (scan.pool, status)), id);
+        let leader = leader_of(&record, scans);
         let Some((Location::Here(node), leader)) = leader.map(|(pool, leader)| (self.locate(pool), leader)) else {
             return Err(VolumeError::NoLeader { name: volume.clone() });
         };
@@ -133,7 +133,7 @@ impl Cluster {
         let (pending, mut kept) = (self.pending_snapshots()?, Vec::new());
         for one in &pending {
             let Some(volume) = self.table.borrow().volumes.get(&one.volume).cloned() else { continue };
-            let leader = leader_among(scans.iter().map(|(scan, status)| (scan.pool, status)), volume.id);
+            let leader = leader_of(&volume, scans);
             match leader.map(|(_, leader)| leader.snapshots.iter().any(|snapshot| one.is(snapshot))) {
                 Some(false) if now_s().abs_diff(one.requested_s) > WATCH_SECONDS => continue,
                 Some(true) => {

@@ -1,16 +1,17 @@
-//! Derives the state of a volume and its replicas from the processes' responses. No I/O.
-//!
-//! A volume is `Healthy` only if the target serves it and every voter is current. It is `Unknown`
-//! if processes run but too few respond, and `Offline` only if it is certainly not served.
+//! Presents a volume to [`judge`], and turns the verdict into a report. No I/O.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use ballast_api::control::{PoolStatus, ReplicaStatus, TargetVolumeStatus};
-use ballast_api::findings::{self, Finding};
 use ballast_api::health::{Redundancy, ReplicaHealth};
-use ballast_api::{PoolId, ReplicaRole};
+use ballast_api::{PoolId, ReplicaId, ReplicaRole};
+use ballast_planner::internal::verdict::{self, Hold, Observed, Stage, Target, judge};
+use ballast_planner::view::{Group, State, View};
 
-use super::model::{Phase, Table, Volume, quorum};
+use super::leader::{leader_among, replicas_in};
+use super::model::{Member, Phase, Table, Volume};
+use super::repair_plan::recorded;
 use crate::report::{ReplicaReport, VolumeReport, VolumeState};
 
 /// The outcome of a status request to a process.
@@ -50,245 +51,140 @@ impl<T> Response<T> {
     }
 }
 
-/// A replica's contribution to the volume's availability.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Standing {
-    Leader,
-    Follower,
-    /// Counts towards the quorum, but is not a complete, current copy.
-    Lagging,
-    /// Able to work, but the group has not elected a leader.
-    Candidate,
-    /// Its pool responds, but the replica has failed, is missing or is far behind.
-    Impaired,
-    Unresponsive,
-    Down,
-}
-
-/// The report on one volume.
+/// The report on one volume. `hold` is what keeps it from the targets.
 pub(crate) fn volume_report(
     volume: &Volume,
     table: &Table,
     pools: &BTreeMap<PoolId, Response<PoolStatus>>,
     target: &Response<Option<TargetVolumeStatus>>,
+    hold: Option<Hold>,
 ) -> VolumeReport {
-    let found: Vec<Response<Option<&ReplicaStatus>>> = volume
-        .members
-        .iter()
-        .map(|member| match pools.get(&member.pool) {
-            None | Some(Response::Down) => Response::Down,
-            Some(Response::Unresponsive) => Response::Unresponsive,
-            Some(Response::Received(status)) => Response::Received(
-                status
-                    .replicas
-                    .iter()
-                    .find(|replica| replica.volume[..] == volume.id.as_bytes()[..] && member.is(replica)),
-            ),
-        })
-        .collect();
-    let statuses = || found.iter().filter_map(|response| response.received().copied().flatten());
-    let leader = statuses().filter(|status| status.is_leader()).max_by_key(|status| status.term);
-
-    let mut standings = Vec::with_capacity(found.len());
-    let mut witness_standing = None;
-    let mut replicas = Vec::with_capacity(found.len());
-    for (member, response) in volume.members.iter().zip(&found) {
-        let pool = table.pool_name(member.pool);
-        let (standing, role, detail) = match response {
-            Response::Down if !pools.contains_key(&member.pool) => {
-                (Standing::Down, "unknown", format!("pool was removed; run `ballast volume repair {}`", volume.name))
-            }
-            Response::Down => (Standing::Down, "unknown", "pool is not running".to_owned()),
-            Response::Unresponsive => (Standing::Unresponsive, "unknown", "pool is not responding".to_owned()),
-            Response::Received(None) if volume.phase == Phase::Creating => {
-                (Standing::Impaired, "missing", String::new())
-            }
-            Response::Received(None) => (Standing::Impaired, "missing", "replica is missing from its pool".to_owned()),
-            Response::Received(Some(status)) => {
-                classify(status, leader.map(|leader| ReplicaHealth::of_replica(member.replica.0, status, leader)))
-            }
-        };
-        let status = response.received().copied().flatten();
-        let seen = leader.and_then(|leader| leader.members.iter().find(|seen| seen.replica == member.replica.0));
-        let lag = seen.and_then(|seen| seen.lag);
-        if seen.is_none_or(|seen| seen.voter) {
-            standings.push(standing);
-            if member.replica.is_witness() {
-                witness_standing = Some(standing);
-            }
-        }
-        replicas.push(ReplicaReport {
-            pool,
-            replica: member.replica.0,
-            role: if member.replica.is_witness() { "witness" } else { role }.to_owned(),
-            applied_index: status.map(|s| s.applied_index),
-            last_index: status.map(|s| s.last_index),
-            allocated_bytes: status.map(|s| s.allocated_bytes),
-            mapped_bytes: status.map(|s| s.mapped_bytes),
-            shared_bytes: status.map(|s| s.shared_bytes),
-            snapshot_bytes: status.map(|s| s.snapshot_bytes),
-            clearing_percent: status.and_then(|s| s.clearing_percent),
-            lag_bytes: lag.map(|lag| lag.bytes),
-            lag_ms: lag.map(|lag| lag.millis),
-            detail,
-        });
-    }
-    let served = target.received().and_then(Option::as_ref);
-    let mut full = Vec::new();
-    for (member, report) in volume.members.iter().zip(&replicas) {
-        if !member.replica.is_witness()
-            && pools.get(&member.pool).and_then(Response::received).is_some_and(|status| status.read_only)
-        {
-            full.push(report.pool.as_str());
-        }
-    }
-    let current = standings.iter().filter(|standing| matches!(standing, Standing::Leader | Standing::Follower)).count();
-    let wanted =
-        volume.repair.wanted.map_or(standings.len(), |wanted| wanted + usize::from(witness_standing.is_some()));
-    let redundancy = Redundancy { wanted, voters: standings.len(), current };
-    let (state, detail) =
-        match with_full_pools(volume_state(volume, &standings, witness_standing, redundancy, target), &full) {
-            (VolumeState::Degraded, _) if leader.is_none() && statuses().any(|status| status.recovering) => (
-                VolumeState::Offline,
-                "no leader: a replica may have lost writes; start all pools, and if this persists, see `ballast volume salvage --help`"
-                    .to_owned(),
-            ),
-            other => other,
-        };
-    let pool_of = |id| {
-        replicas
-            .iter()
-            .find(|report| report.replica == id)
-            .map_or_else(|| format!("replica {id}"), |report| report.pool.clone())
+    let responded = || pools.iter().filter_map(|(id, response)| Some((*id, response.received()?)));
+    let found = replicas_in(responded(), volume);
+    let leader = leader_among(&found, volume);
+    let status_of = |member: &Member| {
+        found.iter().find(|(pool, status)| *pool == member.pool && member.is(status)).map(|(_, status)| *status)
     };
-    let mut findings = findings::of_volume(leader, statuses(), pool_of);
-    // Without a leader no audit runs, so a former member is not marked as forked.
-    let suspects_all = volume.members.len() == 1 && leader.is_none() && statuses().any(|status| status.recovering);
-    findings.extend(forked_strays(volume, table, pools, suspects_all));
-    let has_loss = findings.iter().any(Finding::is_loss);
-    let state = if state == VolumeState::Healthy && has_loss { VolumeState::Degraded } else { state };
-    let detail = findings::append(detail, &findings);
+    let state = |member: &Member| match (pools.get(&member.pool), status_of(member)) {
+        (_, Some(status)) => State::from(status),
+        (None, _) => State::PoolGone,
+        (Some(Response::Received(_)), _) => State::Absent,
+        (Some(Response::Down), _) => silent("pool is not running"),
+        (Some(Response::Unresponsive), _) => silent("pool is not responding"),
+    };
+    let mut group = leader.map(|(pool, leader)| Group::led_by(leader, table.pool_name(pool)));
+    // The supervisor knows of a process's end before the leader does.
+    for member in group.iter_mut().flat_map(|group| &mut group.members) {
+        let pool = PoolId::from_slice(&member.pool).ok().and_then(|pool| pools.get(&pool));
+        if matches!(pool, Some(Response::Down)) {
+            member.in_contact = Some(false);
+        }
+    }
+    let full = responded().filter(|(id, pool)| pool.read_only && volume.replicas().any(|member| member.pool == *id));
+    let view = View {
+        replicas: volume.members.iter().map(|member| recorded(member, table, state(member))).collect(),
+        full: full.map(|(id, _)| table.pool_name(id)).collect(),
+        group,
+        ..View::default()
+    };
+    let is_creating = volume.phase == Phase::Creating;
+    let verdict = judge(&Observed {
+        view: &view,
+        found: &Vec::from_iter(found.iter().map(|(pool, status)| (table.pool_name(*pool), (*status).clone()))),
+        wanted: volume.wanted(view.group.as_ref()),
+        stage: if is_creating { Stage::Forming } else { Stage::Running },
+        target: target_state(target),
+        hold,
+    });
+    let notes = Vec::from_iter(is_creating.then(|| String::from("creation is waiting for all of the volume's pools")));
+    let report = |member: &Member| {
+        let (role, detail) = match state(member) {
+            State::Silent { error, .. } => ("unknown", error),
+            State::PoolGone => ("unknown", format!("pool was removed; run `ballast volume repair {}`", volume.name)),
+            _ if is_creating => ("missing", String::new()),
+            _ => ("missing", String::from("replica is missing from its pool")),
+        };
+        replica_report(member, table, status_of(member).ok_or((role, detail)), leader.map(|(_, leader)| leader))
+    };
     let (mut witnesses, replicas): (Vec<_>, Vec<_>) =
-        replicas.into_iter().partition(|report| ballast_api::ReplicaId(report.replica).is_witness());
+        volume.members.iter().map(report).partition(|report| ReplicaId(report.replica).is_witness());
+    let served = target.received().and_then(Option::as_ref);
     VolumeReport {
         name: volume.name.to_string(),
         id: volume.id.to_string(),
         iqn: volume.name.iqn(),
         size_bytes: volume.blocks.saturating_mul(ballast_api::BLOCK_SIZE as u64),
-        state,
-        detail,
+        state: match verdict.phase() {
+            verdict::Phase::Healthy => VolumeState::Healthy,
+            verdict::Phase::Degraded => VolumeState::Degraded,
+            verdict::Phase::Init | verdict::Phase::Offline => VolumeState::Offline,
+            verdict::Phase::Unknown => VolumeState::Unknown,
+        },
+        detail: verdict.message(&notes),
         target_state: served.map_or_else(|| "unknown".to_owned(), |status| status.state.clone()),
         sessions: served.map(|status| status.sessions),
         epoch: served.map(|status| status.epoch),
-        tolerated_losses: leader.map(|_| redundancy.tolerated_losses()),
+        tolerated_losses: verdict.redundancy.map(Redundancy::tolerated_losses),
         witness: witnesses.pop(),
         replicas,
     }
 }
 
-fn forked_strays(
-    volume: &Volume,
+fn silent(error: &str) -> State {
+    State::Silent { since: Duration::ZERO, error: error.to_owned() }
+}
+
+fn target_state(target: &Response<Option<TargetVolumeStatus>>) -> Target {
+    let down = |reason: &str| Target::Down(reason.to_owned());
+    match target {
+        Response::Down => down("the target is not running"),
+        Response::Unresponsive => down("the target is not responding"),
+        Response::Received(None) => down("the target is not serving this volume"),
+        Response::Received(Some(status)) => match status.state.as_str() {
+            "online" => Target::Serving,
+            "fenced" => down("the target was fenced by another target"),
+            "standby" => down("the standby target is about to take over"),
+            state => Target::Down(format!("the target is {state}")),
+        },
+    }
+}
+
+/// `status` is the member's own report, or else the role and the detail that explain why it has none.
+fn replica_report(
+    member: &Member,
     table: &Table,
-    pools: &BTreeMap<PoolId, Response<PoolStatus>>,
-    suspects_all: bool,
-) -> Vec<Finding> {
-    let is_forked = |replica: &ReplicaStatus| {
-        replica.volume[..] == volume.id.as_bytes()[..]
-            && (replica.role() == ReplicaRole::Forked
-                || (suspects_all && !ballast_api::ReplicaId(replica.replica).is_witness()))
-            && !volume.members.iter().any(|member| member.is(replica))
-    };
-    let holders =
-        pools.iter().filter(|(_, pool)| pool.received().is_some_and(|pool| pool.replicas.iter().any(is_forked)));
-    holders.map(|(id, _)| Finding::Forked(table.pool_name(*id))).collect()
-}
-
-fn classify(status: &ReplicaStatus, health: Option<ReplicaHealth>) -> (Standing, &str, String) {
-    use ReplicaRole::{Candidate, Failed, Follower, Leader, Learner};
-
-    let (role, detail) = (status.role.as_str(), status.detail.clone());
-    let (standing, detail) = match (status.role(), health) {
-        (Leader | Follower | Candidate, _) if status.fault().is_some() => (Standing::Lagging, detail),
-        (Leader, _) => (Standing::Leader, detail),
-        // One that lists its group still runs, and votes until it is replaced.
-        (Failed, Some(ReplicaHealth::Current)) if !status.members.is_empty() => (Standing::Lagging, detail),
-        (Follower, None | Some(ReplicaHealth::Current)) => (Standing::Follower, detail),
-        (Follower | Learner, Some(health)) => {
-            let out = matches!(health, ReplicaHealth::Rebuilding { .. } | ReplicaHealth::Stalled(_));
-            (if out { Standing::Impaired } else { Standing::Lagging }, health.to_string())
-        }
-        (Candidate, _) => (Standing::Candidate, detail),
-        _ => (Standing::Impaired, detail),
-    };
-    (standing, role, detail)
-}
-
-/// A single full pool makes the volume refuse new writes.
-fn with_full_pools((state, detail): (VolumeState, String), full: &[&str]) -> (VolumeState, String) {
-    if full.is_empty() || !matches!(state, VolumeState::Healthy | VolumeState::Degraded) {
-        return (state, detail);
-    }
-    let refusal = findings::writes_refused(full);
-    let detail = if detail.is_empty() { refusal } else { format!("{detail}; {refusal}") };
-    (VolumeState::Degraded, detail)
-}
-
-fn volume_state(
-    volume: &Volume,
-    standings: &[Standing],
-    witness: Option<Standing>,
-    redundancy: Redundancy,
-    target: &Response<Option<TargetVolumeStatus>>,
-) -> (VolumeState, String) {
-    let count = |wanted: &[Standing]| standings.iter().filter(|standing| wanted.contains(standing)).count();
-    let (total, quorum) = (standings.len(), quorum(standings.len()));
-    let working = count(&[Standing::Leader, Standing::Follower, Standing::Lagging, Standing::Candidate]);
-    let possible = total - count(&[Standing::Down, Standing::Impaired]);
-    if volume.phase == Phase::Creating {
-        return (VolumeState::Offline, "creation is waiting for all of the volume's pools".to_owned());
-    }
-    if working < quorum {
-        return if possible < quorum {
-            (
-                VolumeState::Offline,
-                format!("no quorum: {possible} of {total} replicas are available, {quorum} are needed"),
-            )
-        } else {
-            (VolumeState::Unknown, format!("only {working} of {total} replicas are responding"))
-        };
-    }
-    let target_state = match target {
-        Response::Down => return (VolumeState::Offline, "the target is not running".to_owned()),
-        Response::Unresponsive => return (VolumeState::Unknown, "the target is not responding".to_owned()),
-        Response::Received(None) => return (VolumeState::Offline, "the target is not serving this volume".to_owned()),
-        Response::Received(Some(status)) => status.state.as_str(),
-    };
-    match target_state {
-        "fenced" => (VolumeState::Offline, "the target was fenced by another target".to_owned()),
-        // The standby takes over as soon as it is sure that the other target is gone.
-        "standby" => (VolumeState::Degraded, "the standby target is about to take over".to_owned()),
-        "online" if redundancy.is_healthy() && count(&[Standing::Leader]) == 1 => {
-            (VolumeState::Healthy, redundancy.warning().unwrap_or_default().to_owned())
-        }
-        "online" if working == total && count(&[Standing::Lagging]) == 0 && count(&[Standing::Leader]) != 1 => {
-            (VolumeState::Degraded, "leader election in progress".to_owned())
-        }
-        "online" => {
-            let current = redundancy.current - usize::from(witness == Some(Standing::Follower));
-            let wanted = redundancy.wanted.max(total) - usize::from(witness.is_some());
-            let note = if witness.is_some_and(|standing| standing != Standing::Follower) {
-                "; the witness is unavailable or behind"
-            } else {
-                ""
-            };
-            (VolumeState::Degraded, format!("{current} of {wanted} replicas are current{note}"))
-        }
-        _ if witness == Some(Standing::Follower) && working < total && count(&[Standing::Leader]) == 0 => (
-            VolumeState::Offline,
-            "no leader: if this persists, the unavailable replica has writes that the other lacks".to_owned(),
-        ),
-        // I/O waits for a leader instead of failing.
-        state => (VolumeState::Degraded, format!("the target is {state}")),
+    status: Result<&ReplicaStatus, (&str, String)>,
+    leader: Option<&ReplicaStatus>,
+) -> ReplicaReport {
+    let (role, detail) = status.clone().map_or_else(
+        |absence| absence,
+        |status| {
+            let lags =
+                status.fault().is_none() && matches!(status.role(), ReplicaRole::Follower | ReplicaRole::Learner);
+            let health =
+                leader.filter(|_| lags).map(|leader| ReplicaHealth::of_replica(member.replica.0, status, leader));
+            let health =
+                health.filter(|health| *health != ReplicaHealth::Current || status.role() == ReplicaRole::Learner);
+            (status.role.as_str(), health.map_or_else(|| status.detail.clone(), |health| health.to_string()))
+        },
+    );
+    let status = status.ok();
+    let seen = leader.and_then(|leader| leader.members.iter().find(|seen| seen.replica == member.replica.0));
+    let lag = seen.and_then(|seen| seen.lag);
+    ReplicaReport {
+        pool: table.pool_name(member.pool),
+        replica: member.replica.0,
+        role: if member.replica.is_witness() { "witness" } else { role }.to_owned(),
+        applied_index: status.map(|s| s.applied_index),
+        last_index: status.map(|s| s.last_index),
+        allocated_bytes: status.map(|s| s.allocated_bytes),
+        mapped_bytes: status.map(|s| s.mapped_bytes),
+        shared_bytes: status.map(|s| s.shared_bytes),
+        snapshot_bytes: status.map(|s| s.snapshot_bytes),
+        clearing_percent: status.and_then(|s| s.clearing_percent),
+        lag_bytes: lag.map(|lag| lag.bytes),
+        lag_ms: lag.map(|lag| lag.millis),
+        detail,
     }
 }
 

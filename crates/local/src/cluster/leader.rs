@@ -1,15 +1,16 @@
-//! Sends a change to whichever of a volume's pools leads it.
+//! Finds a volume's leader, and sends it changes.
 
 use ballast_api::control::snapshot_request::Action;
 use ballast_api::control::{
     FreezeHistoryRequest, GrowVolumeRequest, PoolStatus, ReplicaStatus, RewindWindowRequest, SnapshotAtRequest,
     SnapshotRequest,
 };
-use ballast_api::{PoolId, SnapshotId, VolumeId};
+use ballast_api::{PoolId, SnapshotId};
+use ballast_planner::internal::lineage::{self, Roster};
 
 use super::error::VolumeError;
 use super::model::{Member, Volume};
-use super::{Cluster, Location, Node};
+use super::{Cluster, Location, Node, Scans};
 use crate::rpc::RpcError;
 
 /// A change that only the leader of a volume's group accepts.
@@ -26,15 +27,33 @@ pub(super) enum Change {
     SnapshotAt { id: SnapshotId, name: String, time_s: u64 },
 }
 
-/// The volume's leader with the newest term, and its pool.
-pub(super) fn leader_among<'a>(
+/// The replicas of `volume` in these pools.
+pub(super) fn replicas_in<'a>(
     pools: impl Iterator<Item = (PoolId, &'a PoolStatus)>,
-    volume: VolumeId,
+    volume: &Volume,
+) -> Vec<(PoolId, &'a ReplicaStatus)> {
+    let all = pools.flat_map(|(pool, status)| status.replicas.iter().map(move |replica| (pool, replica)));
+    all.filter(|(_, replica)| replica.volume[..] == volume.id.as_bytes()[..]).collect()
+}
+
+/// The replicas of `volume` in the pools that responded.
+pub(super) fn replicas_of<'a>(volume: &Volume, scans: &'a Scans) -> Vec<(PoolId, &'a ReplicaStatus)> {
+    replicas_in(scans.iter().map(|(scan, status)| (scan.pool, status)), volume)
+}
+
+/// The volume's leader among its `replicas`, and its pool.
+pub(super) fn leader_among<'a>(
+    replicas: &[(PoolId, &'a ReplicaStatus)],
+    volume: &Volume,
 ) -> Option<(PoolId, &'a ReplicaStatus)> {
-    let replicas = pools.flat_map(|(pool, status)| status.replicas.iter().map(move |replica| (pool, replica)));
-    replicas
-        .filter(|(_, replica)| replica.volume[..] == volume.as_bytes()[..] && replica.is_leader())
-        .max_by_key(|(_, replica)| replica.term)
+    let is_recorded = |status: &ReplicaStatus| volume.members.iter().any(|member| member.replica.0 == status.replica);
+    let leader = lineage::leader(replicas.iter().copied(), is_recorded);
+    leader.filter(|(_, leader)| !volume.roster().supersedes(&Roster::voters(leader)))
+}
+
+/// The volume's leader among the pools that responded, and its pool.
+pub(super) fn leader_of<'a>(volume: &Volume, scans: &'a Scans) -> Option<(PoolId, &'a ReplicaStatus)> {
+    leader_among(&replicas_of(volume, scans), volume)
 }
 
 impl Change {

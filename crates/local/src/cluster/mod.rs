@@ -1,8 +1,8 @@
 //! The control plane of local mode: tracks pools and volumes and configures the processes.
 //!
-//! `Cluster` does the I/O. The decisions are pure functions in `reconcile`, `health` and
-//! [`ballast_planner`], which `placement` and `repair_plan` adapt. One change runs at a time; a
-//! status request never waits for a change.
+//! `Cluster` does the I/O. The decisions are pure functions in `reconcile` and [`ballast_planner`],
+//! which `health`, `placement` and `repair_plan` adapt. One change runs at a time; a status request
+//! never waits for a change.
 
 mod duplicates;
 mod error;
@@ -39,6 +39,7 @@ use std::path::PathBuf;
 
 use ballast_api::control::{Peer, PeerTable, PoolStatus, TargetVolume, VolumeTable};
 use ballast_api::{Frontend, PoolId, VolumeId};
+use ballast_planner::internal::lineage::Roster;
 use tokio::sync::{Mutex, Notify, watch};
 
 pub use error::VolumeError;
@@ -56,8 +57,11 @@ use self::reconcile::{Action, FoundReplica, PoolScan};
 use crate::datadir::DataDir;
 use crate::names::VolumeName;
 use crate::report::{ProcessKind, ProcessState};
-use crate::rpc::{Rpc, RpcError};
+use crate::rpc::{Client, Rpc, RpcError};
 use crate::supervisor::{ProcessStatus, StopRequest};
+
+/// What the pools that responded have just reported.
+type Scans = [(PoolScan, PoolStatus)];
 
 /// A child process, as seen by the control plane.
 pub(crate) struct Node {
@@ -75,7 +79,7 @@ pub(crate) struct Node {
     /// A removed pool stays in the list of nodes, because tasks refer to nodes by index.
     removed: watch::Sender<bool>,
     stop: StopRequest,
-    rpc: Rpc,
+    rpc: Client,
 }
 
 impl Node {
@@ -88,7 +92,7 @@ impl Node {
         status: watch::Receiver<ProcessStatus>,
         stop: StopRequest,
     ) -> Self {
-        let rpc = Rpc::new(name, dir.socket(name));
+        let Rpc(rpc) = Rpc::new(name, dir.socket(name));
         Self {
             name: name.to_owned(),
             kind,
@@ -162,6 +166,8 @@ pub(crate) struct Cluster {
     nvme_portals: Vec<SocketAddr>,
     /// Volumes that initiators may not write.
     read_only: Vec<VolumeName>,
+    /// The usage above which pools refuse new writes.
+    threshold_percent: u64,
     nodes: Vec<Node>,
     registry: Registry,
     table: watch::Sender<Table>,
@@ -199,6 +205,7 @@ impl Cluster {
             portal,
             nvme_portals: Vec::new(),
             read_only: Vec::new(),
+            threshold_percent: 100,
             nodes,
             registry,
             table,
@@ -213,6 +220,10 @@ impl Cluster {
     /// Exports these volumes read-only.
     pub(crate) fn with_read_only(self, read_only: Vec<VolumeName>) -> Self {
         Self { read_only, ..self }
+    }
+
+    pub(crate) fn with_threshold(self, percent: u8) -> Self {
+        Self { threshold_percent: percent.into(), ..self }
     }
 
     pub(crate) fn with_nvme_portals(self, nvme_portals: Vec<SocketAddr>) -> Self {
@@ -430,6 +441,7 @@ fn found_replica(status: &ballast_api::control::ReplicaStatus) -> Option<FoundRe
         name: status.name.clone(),
         blocks: status.blocks,
         members: status.members.iter().filter_map(member).collect(),
+        voters: Roster::voters(status),
         position: model::Position::of(status),
         // Any trace of an election or of an entry.
         formed: status.term > 0 || status.last_index > 0 || status.applied_index > 0 || status.leader > 0,

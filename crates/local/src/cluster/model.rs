@@ -5,7 +5,8 @@ use std::path::PathBuf;
 
 use ballast_api::control::ReplicaStatus;
 use ballast_api::{PoolId, ReplicaId, SnapshotId, VolumeId};
-use ballast_replica::salvage::generation;
+use ballast_planner::internal::lineage::{Roster, generation};
+use ballast_planner::view::Group;
 use serde::{Deserialize, Serialize};
 
 use crate::names::VolumeName;
@@ -94,7 +95,7 @@ pub(crate) struct Position {
 
 impl Position {
     pub(crate) fn of(replica: &ReplicaStatus) -> Self {
-        Self { generation: generation(replica.term), applied: replica.applied_index }
+        Self { generation: generation(replica), applied: replica.applied_index }
     }
 }
 
@@ -109,10 +110,21 @@ impl Volume {
     /// Adopts the members that a replica reports, unless the record has a newer list.
     pub(crate) fn adopt_members(&mut self, members: &[Member], at: Position) {
         let known = self.repair.members_at;
-        if at >= known && (members != self.members || at.generation > known.generation) {
+        let is_newer = at >= known && (members != self.members || at.generation > known.generation);
+        if is_newer || roster(members, at).supersedes(&self.roster()) {
             self.members = members.to_vec();
             self.repair.members_at = at;
         }
+    }
+
+    pub(crate) fn roster(&self) -> Roster {
+        roster(&self.members, self.repair.members_at)
+    }
+
+    /// The replica count to reach.
+    pub(crate) fn wanted(&self, group: Option<&Group>) -> usize {
+        let votes = |member: &&Member| group.is_none_or(|group| group.is_voter(member.replica.0));
+        self.repair.wanted.unwrap_or_else(|| self.replicas().filter(votes).count())
     }
 
     /// The members that hold data.
@@ -122,13 +134,12 @@ impl Volume {
 
     /// The number of members that form a majority.
     pub(crate) fn quorum(&self) -> usize {
-        quorum(self.members.len())
+        self.members.len() / 2 + 1
     }
 }
 
-/// The size of a majority of `count` members.
-pub(crate) fn quorum(count: usize) -> usize {
-    count / 2 + 1
+pub(crate) fn roster(members: &[Member], at: Position) -> Roster {
+    Roster { generation: at.generation, ids: members.iter().map(|member| member.replica.0).collect() }
 }
 
 /// All pools and volumes.
@@ -204,10 +215,5 @@ mod tests {
         assert!(table.record_pool(pool(1, "pool-7")));
         assert_eq!(table.pools.len(), 2);
         assert!(table.pool_named("pool-0").is_none());
-    }
-
-    #[test]
-    fn quorum_is_a_strict_majority() {
-        assert_eq!([1, 2, 3, 4, 5].map(quorum), [1, 2, 2, 3, 3]);
     }
 }

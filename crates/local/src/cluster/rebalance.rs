@@ -6,17 +6,18 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use ballast_api::control::{PoolStatus, RemoveLearnerRequest, TransferLeadershipRequest};
-use ballast_api::{Cause, PoolId, VolumeId};
+use ballast_api::{PoolId, VolumeId};
 use ballast_planner::balance::next_move;
+use ballast_planner::internal::space;
 use ballast_planner::layout::{self, Availability, Layout, Mobility};
 use ballast_planner::leader::{self, Site};
 use ballast_planner::moves::{History, Progress};
 
-use super::Cluster;
 use super::error::VolumeError;
 use super::model::{Member, Table, Volume};
 use super::reconcile::PoolScan;
 use super::repair_plan::{Change, Decision, Observed};
+use super::{Cluster, Scans};
 use crate::backups;
 use crate::report::RepairProgress;
 
@@ -27,11 +28,10 @@ const IDLE_INTERVAL: Duration = Duration::from_secs(10);
 /// A volume's leader is moved at most once in this time.
 const TRANSFER_PAUSE: Duration = Duration::from_secs(10 * 60);
 
-type Scans = [(PoolScan, PoolStatus)];
-
-/// Never returns. Pools refuse new writes above `read_only_percent`.
-pub(crate) async fn rebalance_loop(cluster: Arc<Cluster>, read_only_percent: u8) {
-    let mut rebalancer = Rebalancer { read_only_percent, histories: HashMap::new(), transfers: HashMap::new() };
+/// Never returns.
+pub(crate) async fn rebalance_loop(cluster: Arc<Cluster>) {
+    let threshold_percent = cluster.threshold_percent;
+    let mut rebalancer = Rebalancer { threshold_percent, histories: HashMap::new(), transfers: HashMap::new() };
     loop {
         let is_busy = rebalancer.step(&cluster).await.unwrap_or_else(|error| {
             tracing::warn!(%error, "rebalancing failed; it will be retried");
@@ -42,7 +42,7 @@ pub(crate) async fn rebalance_loop(cluster: Arc<Cluster>, read_only_percent: u8)
 }
 
 struct Rebalancer {
-    read_only_percent: u8,
+    threshold_percent: u64,
     histories: HashMap<VolumeId, History>,
     /// The last leadership transfer of each volume, for [`TRANSFER_PAUSE`].
     transfers: HashMap<VolumeId, Instant>,
@@ -59,7 +59,10 @@ impl Rebalancer {
         let is_done = |observed: &Observed<'_>| {
             observed.volume.repair.moving.is_none()
                 && !observed.has_leaving_stray()
-                && matches!(observed.decide(&table), Decision::Report(RepairProgress::Done { .. }))
+                && matches!(
+                    observed.decide(&table, cluster.threshold_percent),
+                    Decision::Report(RepairProgress::Done { .. })
+                )
         };
         let steady: BTreeSet<VolumeId> = volumes.iter().filter(|v| is_done(v)).map(|v| v.volume.id).collect();
         for volume in table.served() {
@@ -113,16 +116,9 @@ impl Rebalancer {
     /// Pools and volumes keep their order.
     fn layout(&self, volumes: &[Observed<'_>], scans: &Scans, table: &Table, now: Instant) -> Layout {
         let pool = |(scan, status): &(PoolScan, PoolStatus)| {
-            let mut pool = layout::Pool::default();
-            (pool.name, pool.capacity_bytes) = (status.name.clone(), status.capacity_bytes);
-            pool.used_bytes = status.allocated_bytes.saturating_sub(status.deleted_bytes);
-            let threshold = status.capacity_bytes / 100 * u64::from(self.read_only_percent);
-            let writable = threshold.saturating_sub(status.allocated_bytes).min(status.free_bytes);
-            pool.writable_bytes = if status.read_only { 0 } else { writable };
+            let mut pool = space::describe(status, self.threshold_percent);
             if table.is_draining(scan.pool) {
                 pool.availability = Availability::Closed;
-            } else if Cause::of_pool(status).iter().any(|cause| !matches!(cause, Cause::PoolFull | Cause::Filling)) {
-                pool.availability = Availability::Unsettled;
             }
             pool
         };
@@ -135,7 +131,7 @@ impl Rebalancer {
                 let pools = if member.replica.is_witness() { &mut volume.excluded } else { &mut volume.replicas };
                 pools.extend(scans.iter().position(|(scan, _)| scan.pool == member.pool));
             }
-            volume.data_bytes = observed.data_bytes();
+            volume.data_bytes = space::copy_bytes(observed.leader);
             if self.may_rebalance(&observed.volume, now) && !sharing.contains(&observed.leader.volume) {
                 volume.mobility = Mobility::Free;
             }

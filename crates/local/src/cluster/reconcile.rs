@@ -20,8 +20,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use ballast_api::{PoolId, VolumeId};
+use ballast_planner::internal::lineage::Roster;
 
-use super::model::{Member, Origin, Phase, Position, RepairState, Table, Volume};
+use super::model::{Member, Origin, Phase, Position, RepairState, Table, Volume, roster};
 use crate::names::VolumeName;
 
 /// The replicas that one pool has just reported.
@@ -41,6 +42,8 @@ pub(crate) struct FoundReplica {
     pub(crate) blocks: u64,
     /// The volume's members.
     pub(crate) members: Vec<Member>,
+    /// Those of them that vote.
+    pub(crate) voters: Roster,
     /// Whether the replica has taken part in its Raft group.
     pub(crate) formed: bool,
     /// The snapshot that it was cloned from, while the pool retains blocks of that snapshot.
@@ -116,12 +119,14 @@ fn plan_known_volume(
             plan.removed.push(volume.id);
         }
         Phase::Ready => {
-            let Some(newest) = newest(replicas).filter(|newest| newest.position >= volume.repair.members_at) else {
+            let Some(newest) = newest(replicas).filter(|newest| !volume.roster().supersedes(&newest.voters)) else {
                 return;
             };
             let mut corrected = volume.clone();
-            corrected.blocks = blocks(replicas).unwrap_or(volume.blocks);
             corrected.adopt_members(&newest.members, newest.position);
+            if newest.position >= corrected.repair.members_at {
+                corrected.blocks = blocks(replicas).unwrap_or(volume.blocks);
+            }
             if corrected != *volume {
                 plan.changed.push(corrected);
             }
@@ -143,11 +148,10 @@ fn plan_creation(volume: &Volume, replicas: &[(PoolId, &FoundReplica)], all_resp
 
 /// The replica with the most recent list of members. A replica that failed to start has no list.
 fn newest<'a>(replicas: &[(PoolId, &'a FoundReplica)]) -> Option<&'a FoundReplica> {
-    replicas
-        .iter()
-        .map(|(_, replica)| *replica)
-        .filter(|replica| !replica.members.is_empty())
-        .max_by_key(|replica| replica.position)
+    let all = || replicas.iter().map(|(_, replica)| *replica).filter(|replica| !replica.members.is_empty());
+    let is_superseded =
+        |replica: &FoundReplica| all().any(|other| roster(&other.members, other.position).supersedes(&replica.voters));
+    all().filter(|replica| !is_superseded(replica)).max_by_key(|replica| replica.position)
 }
 
 /// The capacity of a volume. Replicas that lag may not have applied its growth yet.

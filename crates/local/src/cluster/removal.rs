@@ -1,12 +1,11 @@
 //! Deletes single replicas: strays after an audit, and kept ones on an administrator's request.
 
-use ballast_api::ReplicaRole;
 use ballast_api::control::VolumeRef;
-use ballast_planner::gate;
+use ballast_planner::internal::removal::{Needed, check_discard, retirement};
 
 use super::Cluster;
 use super::error::{RepairError, VolumeError};
-use super::repair_plan::{Observed, replicas_of};
+use super::repair_plan::Observed;
 use crate::names::VolumeName;
 
 /// Why a replica was not discarded.
@@ -28,13 +27,11 @@ impl Cluster {
     pub(super) async fn retire_strays(&self, observed: &Observed<'_>) -> Option<Result<String, VolumeError>> {
         let mut refusal = None;
         for stray in observed.strays() {
-            if observed.may_vote(&stray) {
-                continue;
-            }
             let Ok(node) = self.node_of(stray.pool) else { continue };
             let (volume, pool) = (observed.volume.id.to_bytes(), stray.pool.to_bytes());
             let replica = VolumeRef { volume, pool, replica: stray.replica.0, unused: false };
-            match node.rpc.retire_replica(gate::retirement(replica, Some(&observed.group))).await {
+            let Ok(request) = retirement(replica, observed.statuses()) else { continue };
+            match node.rpc.retire_replica(request).await {
                 Ok(()) => return Some(Ok(format!("deleted the former replica in {}", node.name))),
                 Err(error) => refusal = Some(Err(error.into())),
             }
@@ -48,17 +45,12 @@ impl Cluster {
         let (volume, scans) = (self.ready_volume(name)?, self.scan().await);
         let pool = self.table().pool_named(from).ok_or_else(|| RepairError::NoSuchPool(from.to_owned()))?.id;
         let observed = Observed::new(&volume, &scans).ok_or_else(|| RepairError::NoQuorum(name.clone()))?;
-        let is_stray = !observed.group.changing && observed.strays().iter().any(|stray| stray.pool == pool);
-        let kept = replicas_of(&volume, &scans).into_iter().find(|(held_by, replica)| {
-            *held_by == pool && (is_stray || matches!(replica.role(), ReplicaRole::Forked | ReplicaRole::Failed))
-        });
-        let (_, kept) = kept.ok_or_else(|| DiscardError::NotKept { pool: from.to_owned(), volume: name.clone() })?;
-        // A failed replica may still vote.
-        let group = &observed.group;
-        let others = group.voters().filter(|voter| voter.pool != pool.to_bytes() && group.caught_up(voter.replica));
-        if 2 * others.count() <= group.voters().count() {
-            return Err(RepairError::NoQuorum(name.clone()).into());
-        }
+        let not_kept = || DiscardError::NotKept { pool: from.to_owned(), volume: name.clone() };
+        let (_, kept) = observed.replicas.iter().find(|(held_by, _)| *held_by == pool).ok_or_else(not_kept)?;
+        check_discard(kept, pool.as_bytes(), Some(&observed.group)).map_err(|needed| match needed {
+            Needed::Working => not_kept(),
+            Needed::NoQuorum => RepairError::NoQuorum(name.clone()).into(),
+        })?;
         let replica =
             VolumeRef { volume: volume.id.to_bytes(), pool: pool.to_bytes(), replica: kept.replica, unused: false };
         self.node_of(pool)?.rpc.delete_replica(replica).await.map_err(VolumeError::from)?;

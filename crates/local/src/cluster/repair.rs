@@ -30,7 +30,7 @@ pub(super) async fn repair_loop(cluster: Arc<Cluster>) {
         let (scans, table) = (cluster.scan().await, cluster.table());
         for volume in table.served() {
             let Some(observed) = Observed::new(volume, &scans) else { continue };
-            let progress = match observed.decide(&table) {
+            let progress = match observed.decide(&table, cluster.threshold_percent) {
                 Decision::Report(progress) if observed.volume == *volume && observed.strays().is_empty() => {
                     Ok(progress)
                 }
@@ -73,8 +73,9 @@ impl Cluster {
         let mut volume = self.ready_volume(name)?;
         check_pools(&volume, wanted, self.open_pools().count())?;
         let scans = self.scan().await;
-        if let Some(observed) = Observed::new(&volume, &scans).filter(|observed| observed.leader.fault().is_some()) {
-            return Err(RepairError::DamagedLeader(observed.leader.detail.clone()).into());
+        if let Some(observed) = Observed::new(&volume, &scans).filter(|now| now.is_damaged() && wanted < now.wanted()) {
+            let leader = observed.leader.fault().map(|_| RepairError::DamagedLeader(observed.leader.detail.clone()));
+            return Err(leader.unwrap_or(RepairError::Damaged).into());
         }
         volume.repair.wanted = Some(wanted);
         Ok(self.save(volume).await?)
@@ -116,7 +117,7 @@ impl Cluster {
         }
         // A stray that has to be kept must not hold up a repair.
         let retirement = self.retire_strays(&observed).await;
-        Ok(match (retirement, observed.decide(&self.table())) {
+        Ok(match (retirement, observed.decide(&self.table(), self.threshold_percent)) {
             (Some(Ok(done)), _) => progress_of(name, Ok(done)),
             (_, Decision::Apply(change)) => progress_of(name, self.apply(&observed, change).await),
             (_, Decision::Report(progress @ RepairProgress::Working(_))) | (None, Decision::Report(progress)) => {

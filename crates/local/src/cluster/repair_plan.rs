@@ -5,22 +5,23 @@
 
 use std::time::Duration;
 
-use ballast_api::PoolId;
-use ballast_api::ReplicaId;
-use ballast_api::ReplicaRole;
 use ballast_api::control::{PoolStatus, ReplicaStatus};
 use ballast_api::findings::Finding;
 use ballast_api::health::ReplicaHealth;
-use ballast_api::protocol;
-use ballast_planner::gate;
+use ballast_api::{PoolId, ReplicaId, ReplicaRole, protocol};
+use ballast_planner::internal::membership::{Action, Goal, Pools, is_damaged};
+use ballast_planner::internal::removal::predates_salvage;
+use ballast_planner::internal::space;
 use ballast_planner::moves::{Move, Progress};
-use ballast_planner::repair::{Action, Role, resolve};
-use ballast_planner::step::{Step, plan};
+use ballast_planner::repair::Role;
+use ballast_planner::step::Step;
 use ballast_planner::view::{Group, Replica, State, View};
 
+use super::Scans;
+use super::error::RepairError;
+use super::leader::{leader_among, replicas_of};
 use super::model::{Member, Position, Table, Volume};
 use super::placement::Candidates;
-use super::reconcile::PoolScan;
 use crate::report::RepairProgress;
 use crate::size::ByteSize;
 
@@ -42,13 +43,18 @@ pub(super) enum Decision {
     Report(RepairProgress),
 }
 
-/// The replicas of `volume` in the pools that responded.
-pub(super) fn replicas_of<'a>(
-    volume: &Volume,
-    scans: &'a [(PoolScan, PoolStatus)],
-) -> Vec<(PoolId, &'a ReplicaStatus)> {
-    let all = scans.iter().flat_map(|(scan, pool)| pool.replicas.iter().map(|replica| (scan.pool, replica)));
-    all.filter(|(_, replica)| replica.volume[..] == volume.id.as_bytes()[..]).collect()
+/// A member as the planner sees it.
+pub(super) fn recorded(member: &Member, table: &Table, state: State) -> Replica {
+    Replica {
+        name: String::new(),
+        pool: table.pool_name(member.pool),
+        id: member.replica.0,
+        pool_id: Some(member.pool),
+        founding: false,
+        made: true,
+        deleting: table.is_draining(member.pool),
+        state,
+    }
 }
 
 /// A volume whose leader has a quorum.
@@ -58,18 +64,17 @@ pub(super) struct Observed<'a> {
     pub(super) leader: &'a ReplicaStatus,
     pub(super) leader_pool: PoolId,
     pub(super) group: Group,
-    replicas: Vec<(PoolId, &'a ReplicaStatus)>,
-    scans: &'a [(PoolScan, PoolStatus)],
+    /// Its replicas in the pools that responded, strays included.
+    pub(super) replicas: Vec<(PoolId, &'a ReplicaStatus)>,
+    scans: &'a Scans,
 }
 
 impl<'a> Observed<'a> {
-    pub(super) fn new(volume: &Volume, scans: &'a [(PoolScan, PoolStatus)]) -> Option<Self> {
+    pub(super) fn new(volume: &Volume, scans: &'a Scans) -> Option<Self> {
         let replicas = replicas_of(volume, scans);
-        let leaders = replicas.iter().filter(|(_, replica)| replica.is_leader());
-        let &(leader_pool, leader) = leaders.max_by_key(|(_, replica)| replica.term)?;
+        let (leader_pool, leader) = leader_among(&replicas, volume)?;
         let (group, position) = (Group::led_by(leader, leader_pool.to_string()), Position::of(leader));
-        let superseded = replicas.iter().any(|(_, replica)| Position::of(replica).generation > position.generation);
-        if superseded || !group.has_quorum() || position < volume.repair.members_at {
+        if !group.has_quorum() || position < volume.repair.members_at {
             return None;
         }
         let members = leader.members.iter().map(|member| {
@@ -88,38 +93,36 @@ impl<'a> Observed<'a> {
     }
 
     pub(super) fn wanted(&self) -> usize {
-        self.volume
-            .repair
-            .wanted
-            .unwrap_or_else(|| self.group.voters().filter(|member| !ReplicaId(member.replica).is_witness()).count())
+        self.volume.wanted(Some(&self.group))
     }
 
-    pub(super) fn decide(&self, table: &Table) -> Decision {
-        let mut view = self.view(table);
+    /// Whether a member may have the only good copy of a block.
+    pub(super) fn is_damaged(&self) -> bool {
+        is_damaged(self.statuses().filter(|status| self.group.member(status.replica).is_some()))
+    }
+
+    pub(super) fn statuses(&self) -> impl Iterator<Item = &'a ReplicaStatus> + Clone {
+        self.replicas.iter().map(|(_, status)| *status)
+    }
+
+    /// Pools refuse new writes above `threshold_percent`.
+    pub(super) fn decide(&self, table: &Table, threshold_percent: u64) -> Decision {
+        let (mut view, moving) = (self.view(table), self.moving(table));
+        if let Some((moving, progress)) = moving {
+            moving.mark(&mut view, progress);
+        }
         // A pool that is merely down is never abandoned without `ballast volume repair`.
-        let step = match self.moving(table) {
-            Some((moving, progress)) => {
-                moving.mark(&mut view, progress);
-                moving.plan(&view, self.wanted(), Duration::MAX).step
-            }
-            None => plan(&view, self.wanted(), Duration::MAX).step,
-        };
-        let can_hold_data = |witness: &Replica| {
-            // The witness stays while a stray may be about to free another pool.
-            !self.has_leaving_stray()
-                && self.scans.iter().any(|(scan, pool)| Some(scan.pool) == witness.pool_id && self.fits(pool))
-        };
-        let action = resolve(&view, self.wanted(), step, |role| self.free_pool(table, role), can_hold_data);
+        let goal = Goal::new(&view, self.wanted(), self.is_damaged(), Duration::MAX);
+        let goal = goal.with_move(moving.map(|(moving, _)| moving));
+        let mut pools = FreePools { observed: self, table, threshold_percent };
+        let action = goal.resolve(&view, goal.plan(&view).step, &mut pools);
         match action {
             Action::Add(role, pool) => {
                 Decision::Apply(Change::Add(Member { replica: role.replica_id(self.unused_id().0), pool }))
             }
             Action::Take(Step::ChangeVoters { voters }) => Decision::Apply(Change::SetVoters(voters)),
             Action::Take(Step::RemoveLearner { replica }) => Decision::Apply(Change::RemoveLearner(replica)),
-            Action::NoFreePool => Decision::Report(RepairProgress::Blocked(format!(
-                "no pool can hold another replica of {}; free some space, or add a pool with `ballast up --pools N`",
-                ByteSize(self.essential_bytes())
-            ))),
+            Action::NoFreePool => Decision::Report(RepairProgress::Blocked(self.why_no_pool(table))),
             _ => Decision::Report(self.progress(table)),
         }
     }
@@ -131,19 +134,7 @@ impl<'a> Observed<'a> {
     }
 
     pub(super) fn view(&self, table: &Table) -> View {
-        let replica = |id, pool, deleting, state| Replica {
-            name: String::new(),
-            pool: table.pool_name(pool),
-            id,
-            pool_id: Some(pool),
-            founding: false,
-            made: true,
-            deleting,
-            state,
-        };
-        let members = self.volume.members.iter();
-        let members = members
-            .map(|member| replica(member.replica.0, member.pool, table.is_draining(member.pool), self.state(member)));
+        let members = self.volume.members.iter().map(|member| recorded(member, table, self.state(member)));
         View { replicas: members.collect(), group: Some(self.group.clone()), ..View::default() }
     }
 
@@ -160,11 +151,7 @@ impl<'a> Observed<'a> {
     pub(super) fn has_leaving_stray(&self) -> bool {
         let strays = self.strays();
         let mut held = self.replicas.iter().filter(|(pool, _)| strays.iter().any(|stray| stray.pool == *pool));
-        held.any(|(_, replica)| replica.role() != ReplicaRole::Forked)
-    }
-
-    pub(super) fn may_vote(&self, stray: &Member) -> bool {
-        gate::may_vote(stray.replica.0, self.replicas.iter().map(|(_, replica)| *replica))
+        held.any(|(_, replica)| replica.role() != ReplicaRole::Forked && !predates_salvage(replica, self.statuses()))
     }
 
     pub(super) fn strays(&self) -> Vec<Member> {
@@ -181,36 +168,27 @@ impl<'a> Observed<'a> {
         ReplicaId(self.leader.last_index + MAX_REPLICAS as u64 + 1)
     }
 
-    pub(super) fn data_bytes(&self) -> u64 {
-        self.leader.mapped_bytes + self.leader.snapshot_bytes
-    }
-
-    /// Rewind history yields to a new replica.
-    fn essential_bytes(&self) -> u64 {
-        self.data_bytes() - ballast_planner::layout::history_bytes(self.leader)
-    }
-
-    fn fits(&self, pool: &PoolStatus) -> bool {
-        !pool.read_only && pool.free_bytes > self.essential_bytes()
-    }
-
-    fn free_pool(&self, table: &Table, role: Role) -> Option<PoolId> {
-        let is_taken = |id| {
-            table.is_draining(id)
-                || self.replicas.iter().any(|(pool, _)| *pool == id)
-                || self.volume.members.iter().any(|member| member.pool == id)
-        };
-        let suits = |pool: &PoolStatus| match role {
-            Role::Data => self.fits(pool),
-            Role::Witness => pool.protocol >= protocol::WITNESS,
-        };
-        let free = self.scans.iter().filter(|(scan, status)| !is_taken(scan.pool) && suits(status));
-        Candidates::new(free).place(1).ok()?.first().map(|member| member.pool)
+    fn why_no_pool(&self, table: &Table) -> String {
+        match self.replicas.iter().find(|(_, replica)| predates_salvage(replica, self.statuses())) {
+            Some((pool, _)) => format!(
+                "no pool is free while the replicas from before the salvage are kept; once you have checked the \
+                 volume, run `ballast volume discard-replica {} --pool {}`",
+                self.volume.name,
+                table.pool_name(*pool)
+            ),
+            None => format!(
+                "no pool can hold another replica of {}; free some space, or add a pool with `ballast up --pools N`",
+                ByteSize(space::essential_bytes(self.leader))
+            ),
+        }
     }
 
     /// The progress when there is no step to take. Replacements have the highest ids and come first.
     fn progress(&self, table: &Table) -> RepairProgress {
-        if let Some((pool, _)) = self.replicas.iter().find(|(_, replica)| replica.role() == ReplicaRole::Forked) {
+        let is_forked = |replica: &ReplicaStatus| {
+            replica.role() == ReplicaRole::Forked && !predates_salvage(replica, self.statuses())
+        };
+        if let Some((pool, _)) = self.replicas.iter().find(|(_, replica)| is_forked(replica)) {
             return RepairProgress::Blocked(Finding::Forked(table.pool_name(*pool)).to_string());
         }
         let mut blocked = None;
@@ -223,7 +201,61 @@ impl<'a> Observed<'a> {
                 _ => return RepairProgress::Working(text),
             }
         }
+        let is_held_back = self.is_damaged() && self.volume.replicas().count() > self.wanted();
         let damaged = self.leader.fault().map(|_| self.leader.detail.clone());
+        let damaged = damaged.or_else(|| is_held_back.then(|| RepairError::Damaged.to_string()));
         blocked.or(damaged).map_or(RepairProgress::Done { replicas: self.wanted() }, RepairProgress::Blocked)
+    }
+}
+
+/// The pools that could take a member of one volume.
+struct FreePools<'a> {
+    observed: &'a Observed<'a>,
+    table: &'a Table,
+    threshold_percent: u64,
+}
+
+impl FreePools<'_> {
+    fn fits(&self, status: &PoolStatus) -> bool {
+        let mut pool = space::describe(status, self.threshold_percent);
+        let replicas = self.observed.scans.iter().flat_map(|(_, status)| &status.replicas);
+        for leader in replicas.filter(|replica| replica.is_leader()) {
+            let learners = leader.members.iter().filter(|one| !one.voter && !ReplicaId(one.replica).is_witness());
+            if learners.clone().any(|learner| learner.pool == status.pool) {
+                let arrived = status.replicas.iter().find(|replica| replica.volume == leader.volume);
+                space::add_rebuild(&mut pool, space::copy_bytes(leader), arrived);
+            }
+        }
+        pool.writable_bytes > space::essential_bytes(self.observed.leader)
+    }
+}
+
+impl Pools for FreePools<'_> {
+    type Pool = PoolId;
+
+    fn free(&mut self, role: Role) -> Option<PoolId> {
+        let Observed { volume, replicas, scans, .. } = self.observed;
+        let is_taken = |id| {
+            self.table.is_draining(id)
+                || replicas.iter().any(|(pool, _)| *pool == id)
+                || volume.members.iter().any(|member| member.pool == id)
+        };
+        let suits = |pool: &PoolStatus| match role {
+            Role::Data => self.fits(pool),
+            Role::Witness => pool.protocol >= protocol::WITNESS,
+        };
+        let free = scans.iter().filter(|(scan, status)| !is_taken(scan.pool) && suits(status));
+        Candidates::new(free).place(1).ok()?.first().map(|member| member.pool)
+    }
+
+    fn could_hold_data(&self, witness: &Replica) -> bool {
+        // The witness stays while a stray may be about to free another pool.
+        !self.observed.has_leaving_stray()
+            && self.observed.scans.iter().any(|(scan, pool)| Some(scan.pool) == witness.pool_id && self.fits(pool))
+    }
+
+    /// The record follows the leader's member list, so it lacks no voter.
+    fn can_readmit(&self, _: u64) -> bool {
+        false
     }
 }

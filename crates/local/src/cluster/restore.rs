@@ -7,14 +7,14 @@
 
 use std::io;
 
-use ballast_api::{Frontend, PoolId, VolumeId};
+use ballast_api::{Cause, Frontend, PoolId, VolumeId};
+use ballast_planner::internal::verdict::Hold;
 
 use super::error::{SnapshotError, VolumeError};
 use super::model::{Phase, Volume};
 use super::volumes::NewVolume;
 use super::{Cluster, Location};
 use crate::backups::{IMAGE_PREFIX, RestoreMarker, is_standby};
-use crate::report::{VolumeReport, VolumeState};
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum RestoreError {
@@ -71,22 +71,21 @@ impl Cluster {
         if is_standby(&self.dir, volume.id) { Err(SnapshotError::Standby(volume.name.clone())) } else { Ok(()) }
     }
 
-    /// Explains why a partially restored volume is offline.
-    pub(super) fn with_restore(&self, id: VolumeId, report: VolumeReport) -> VolumeReport {
-        if !self.is_restoring(id) {
-            return report;
+    /// Explains why a standby or a partially restored volume is not served.
+    pub(super) fn restore_hold(&self, volume: &Volume) -> Option<Hold> {
+        if !self.is_restoring(volume.id) {
+            return None;
         }
-        if is_standby(&self.dir, id) {
-            let detail = format!("a standby, see `ballast standby status {}`; {}", report.name, report.detail);
-            return VolumeReport { state: VolumeState::Offline, detail, ..report };
+        if is_standby(&self.dir, volume.id) {
+            let text = format!("a standby, see `ballast standby status {}`", volume.name);
+            return Some(Hold { cause: Cause::Standby, text });
         }
-        let backup = RestoreMarker::of(&self.dir, id).backup();
+        let backup = RestoreMarker::of(&self.dir, volume.id).backup();
         let work = match backup.strip_prefix(IMAGE_PREFIX) {
             Some(image) => format!("import of {image}"),
             None => format!("restore of backup {backup}"),
         };
-        let detail = format!("{work} is incomplete; if it has stopped, run it again");
-        VolumeReport { state: VolumeState::Offline, detail, ..report }
+        Some(Hold { cause: Cause::Restoring, text: format!("{work} is incomplete; if it has stopped, run it again") })
     }
 
     /// Off the supervisor's thread, because a flush may take long.

@@ -6,8 +6,10 @@
 //! ```
 //! The command's takeover fences a target for good, so every target must drop the volume first.
 
-use ballast_api::VolumeId;
 use ballast_api::control::snapshot_request::Action;
+use ballast_api::{Cause, VolumeId};
+use ballast_planner::internal::revert::{Undo, undo};
+use ballast_planner::internal::verdict::Hold;
 
 use super::Cluster;
 use super::error::{SnapshotError, VolumeError};
@@ -15,7 +17,6 @@ use super::leader::Change;
 use super::model::Volume;
 use crate::intents::{self, RevertIntent, RevertSource, now_s};
 use crate::names::VolumeName;
-use crate::report::{VolumeReport, VolumeState};
 
 impl Cluster {
     /// Stops serving a volume that has no sessions. Returns the name for the snapshot of its state before the
@@ -80,7 +81,7 @@ impl Cluster {
         let (at, id) = known.find(&before)?;
         // A snapshot of a past second may be newer, and the rollback would delete it.
         let newer: Vec<String> = known.list[at + 1..].iter().map(|snapshot| snapshot.name.clone()).collect();
-        if !newer.is_empty() {
+        if undo(newer.iter().map(String::as_str)) == Undo::CopyBack {
             return Err(SnapshotError::CannotCancel { volume: name.clone(), newer }.into());
         }
         self.send_to_leader(&known.volume, &Change::Snapshot { action: Action::Rollback, id, name: String::new() })
@@ -107,17 +108,16 @@ impl Cluster {
         !matches!(self.revert_intent(id), Ok(None))
     }
 
-    /// Explains why a partly reverted volume is offline.
-    pub(super) fn with_revert(&self, id: VolumeId, report: VolumeReport) -> VolumeReport {
-        let detail = match self.revert_intent(id) {
-            Ok(None) => return report,
-            Ok(Some(intent)) => format!(
+    /// Explains why a partly reverted volume is not served.
+    pub(super) fn revert_hold(&self, volume: &Volume) -> Option<Hold> {
+        let text = match self.revert_intent(volume.id) {
+            Ok(intent) => format!(
                 "a revert is unfinished; if it has stopped, run `ballast volume revert {0} {1}` or `ballast volume \
                  revert {0} --cancel`",
-                report.name, intent.source
+                volume.name, intent?.source
             ),
             Err(error) => error.to_string(),
         };
-        VolumeReport { state: VolumeState::Offline, detail, ..report }
+        Some(Hold { cause: Cause::Reverting, text })
     }
 }

@@ -9,7 +9,7 @@ use tokio::time::Instant;
 use tonic::Code;
 
 use super::error::{SnapshotError, VolumeError};
-use super::leader::{Change, leader_among};
+use super::leader::{Change, leader_of};
 use super::snapshots::Snapshots;
 use super::{Cluster, Location};
 use crate::names::VolumeName;
@@ -48,7 +48,7 @@ impl Cluster {
             let volume = self.ready_volume(name)?;
             self.refuse_standby(&volume)?;
             let scans = self.scan().await;
-            let leader = leader_among(scans.iter().map(|(scan, status)| (scan.pool, status)), volume.id);
+            let leader = leader_of(&volume, &scans);
             let (_, leader) = leader.ok_or_else(|| VolumeError::NoLeader { name: name.clone() })?;
             let present = leader.rewind.as_ref();
             let window_s = window_s.or(present.map(|rewind| rewind.window_s));
@@ -116,12 +116,12 @@ impl Cluster {
     /// A volume's history, from its leader.
     pub(crate) async fn timeline(&self, name: &VolumeName) -> Result<Timeline, VolumeError> {
         with_retries(move || async move {
-            let id = self.ready_volume(name)?.id;
+            let volume = self.ready_volume(name)?;
             let scans = self.scan().await;
-            let leader = leader_among(scans.iter().map(|(scan, status)| (scan.pool, status)), id);
+            let leader = leader_of(&volume, &scans);
             let no_leader = || VolumeError::NoLeader { name: name.clone() };
             let Some(Location::Here(node)) = leader.map(|(pool, _)| self.locate(pool)) else { return Err(no_leader()) };
-            match node.rpc.rewind_timeline(VolumeRef { volume: id.to_bytes(), ..VolumeRef::default() }).await {
+            match node.rpc.rewind_timeline(VolumeRef { volume: volume.id.to_bytes(), ..VolumeRef::default() }).await {
                 Ok(timeline) => Ok(Timeline::from(&timeline)),
                 Err(error) if error.is(Code::OutOfRange) => Err(SnapshotError::NoWindow(name.clone()).into()),
                 Err(error) if error.is(Code::FailedPrecondition) || error.is(Code::Unavailable) => Err(no_leader()),

@@ -2,12 +2,12 @@
 
 use ballast_api::ReplicaId;
 use ballast_api::control::SalvageRequest;
-use ballast_planner::internal::salvage::majority_forbids;
+use ballast_planner::internal::salvage::{Refusal, assess};
 
 use super::Cluster;
 use super::error::{RepairError, SalvageError, VolumeError};
+use super::leader::replicas_of;
 use super::model::{Member, Position, Volume};
-use super::repair_plan::replicas_of;
 use crate::names::VolumeName;
 use crate::report::SalvageReport;
 
@@ -27,15 +27,14 @@ impl Cluster {
         let mut running = replicas_of(&volume, &scans);
         running.retain(|(_, replica)| replica.replica != 0);
         let in_pool = |id| running.iter().find(|(pool, _)| *pool == id).map(|(_, replica)| *replica);
-        let survivor = in_pool(pool)
-            .filter(|replica| !ReplicaId(replica.replica).is_witness())
-            .ok_or_else(|| SalvageError::NoReplica { pool: from.to_owned(), volume: name.clone() })?;
+        let no_replica = || SalvageError::NoReplica { pool: from.to_owned(), volume: name.clone() };
         let replicas: Vec<_> = running.iter().map(|(_, replica)| *replica).collect();
-        let newest = replicas.iter().copied().map(Position::of).fold(volume.repair.members_at, Ord::max);
-        if majority_forbids(&replicas, newest.generation) {
-            return Err(SalvageError::HasMajority(name.clone()).into());
-        }
-        // Former members that were kept are deleted too.
+        let generation = assess(&replicas, in_pool(pool), volume.repair.members_at.generation);
+        let generation = generation.map_err(|refusal| match refusal {
+            Refusal::HasMajority => SalvageError::HasMajority(name.clone()),
+            Refusal::NoReplica => no_replica(),
+        })?;
+        let survivor = in_pool(pool).ok_or_else(no_replica)?;
         let mut others: Vec<_> = volume.replicas().map(|member| member.pool).collect();
         for (holder, replica) in &running {
             if !others.contains(holder) && !ReplicaId(replica.replica).is_witness() {
@@ -52,7 +51,7 @@ impl Cluster {
             self.save(volume.clone()).await?;
             volume.blocks = survivor.blocks;
             let survivor = Member { replica: ReplicaId(survivor.replica), pool };
-            let restarted = self.restart_from(volume, survivor, newest.generation.saturating_add(1)).await;
+            let restarted = self.restart_from(volume, survivor, generation).await;
             self.push_volumes_or_retry().await;
             self.repairs.notify_one();
             restarted?;

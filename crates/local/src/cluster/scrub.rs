@@ -12,7 +12,7 @@ impl Cluster {
     pub(crate) async fn scrub(&self, pool: Option<&str>, action: ScrubAction) -> Option<Vec<ScrubReport>> {
         let nodes: Vec<_> = self.pools().filter(|node| pool.is_none_or(|pool| pool == node.name)).collect();
         let calls = nodes.into_iter().map(async |node| {
-            scrub(&node.name, &node.rpc, action).await.unwrap_or_else(|error| ScrubReport {
+            scrub(&node.name, &Rpc(node.rpc.clone()), action).await.unwrap_or_else(|error| ScrubReport {
                 pool: node.name.clone(),
                 detail: error.to_string(),
                 ..ScrubReport::default()
@@ -26,7 +26,7 @@ impl Cluster {
 /// Applies `action` to the scrub of one pool and returns its progress.
 pub async fn scrub(name: &str, rpc: &Rpc, action: ScrubAction) -> Result<ScrubReport, RpcError> {
     let request = ScrubRequest { action: action.wire().into(), ..ScrubRequest::default() };
-    Ok(report(name, &rpc.scrub(request).await?))
+    Ok(report(name, &rpc.0.scrub(request).await?))
 }
 
 fn report(pool: &str, status: &ScrubStatus) -> ScrubReport {

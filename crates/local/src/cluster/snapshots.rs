@@ -11,7 +11,7 @@ use ballast_api::standby::is_internal;
 use ballast_api::{BLOCK_SIZE, Frontend, ReplicaId, ReplicaRole, SnapshotId, VolumeId};
 
 use super::error::{RepairError, SnapshotError, VolumeError};
-use super::leader::{Change, leader_among};
+use super::leader::{Change, leader_of};
 use super::model::{Member, Origin, Phase, RepairState, Volume};
 use super::repair_plan::MAX_REPLICAS;
 use super::{Cluster, Location};
@@ -70,7 +70,7 @@ impl Cluster {
     pub(crate) async fn snapshots(&self, name: &VolumeName) -> Result<Snapshots, VolumeError> {
         let volume = self.ready_volume(name)?;
         let scans = self.scan().await;
-        let leader = leader_among(scans.iter().map(|(scan, status)| (scan.pool, status)), volume.id);
+        let leader = leader_of(&volume, &scans);
         let (_, leader) = leader.ok_or_else(|| VolumeError::NoLeader { name: name.clone() })?;
         let (mut list, pending) = (leader.snapshots.clone(), self.pending_snapshots()?);
         list.retain(|snapshot| !is_internal(&snapshot.name) && !pending.iter().any(|one| one.is(snapshot)));

@@ -14,7 +14,7 @@ use super::model::Member;
 use super::reconcile::PoolScan;
 use super::volumes::{DEFAULT_REPLICAS, MAX_BYTES, choose_members, wire_member};
 use crate::names::VolumeName;
-use crate::rpc::{Rpc, RpcError};
+use crate::rpc::{Client, Rpc, RpcError};
 use crate::size::ByteSize;
 
 /// What a target needs to serve a volume.
@@ -99,8 +99,8 @@ pub async fn create(
     Ok(StandaloneVolume { id: plan.id, pools, is_new: !plan.is_formed })
 }
 
-fn client(endpoint: &Endpoint) -> Rpc {
-    Rpc::at(&format!("the pool at {endpoint}"), endpoint)
+fn client(endpoint: &Endpoint) -> Client {
+    Rpc::at(&format!("the pool at {endpoint}"), endpoint).0
 }
 
 async fn scan(peers: &BTreeMap<PoolId, Endpoint>) -> Result<Vec<(PoolScan, PoolStatus)>, StandaloneError> {

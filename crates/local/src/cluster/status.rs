@@ -5,13 +5,16 @@ use std::path::PathBuf;
 
 use ballast_api::control::{self, DeviceStatus, PoolStatus, TargetStatus, TargetVolumeStatus};
 use ballast_api::{PoolId, VolumeId};
+use ballast_planner::internal::verdict::{PoolVerdict, judge_pool};
 
 use super::duplicates::refusal;
 use super::health::{Response, volume_report};
-use super::leader::leader_among;
+use super::leader::{leader_among, replicas_in};
 use super::model::{Table, Volume};
 use super::{Cluster, Node};
-use crate::report::{DetailedStatus, DeviceReport, PoolReport, PoolState, ProcessReport, RewindReport, StatusReport};
+use crate::report::{
+    DetailedStatus, DeviceReport, PoolReport, PoolState, ProcessReport, RewindReport, StatusReport, VolumeReport,
+};
 
 impl Cluster {
     /// The current status. Takes as long as the slowest process, at most
@@ -44,13 +47,15 @@ impl Cluster {
             }
         }
         let report = |volume: &Volume| {
-            self.with_frontend(volume.id, volume_report(volume, &table, &by_id, &served(&targets, volume.id)))
+            let hold =
+                self.revert_hold(volume).or_else(|| self.restore_hold(volume)).or_else(|| self.portal_hold(volume));
+            let iqn = self.frontend(volume.id).unwrap_or_default().qualify(volume.name.as_str());
+            VolumeReport { iqn, ..volume_report(volume, &table, &by_id, &served(&targets, volume.id), hold) }
         };
-        let explained = |volume: &Volume| self.with_revert(volume.id, self.with_restore(volume.id, report(volume)));
-        let mut volumes: Vec<_> = table.live().map(explained).collect();
+        let mut volumes: Vec<_> = table.live().map(report).collect();
         let window = |volume: &Volume| {
             let pools = by_id.iter().filter_map(|(id, response)| Some((*id, response.received()?)));
-            let (pool, leader) = leader_among(pools, volume.id)?;
+            let (pool, leader) = leader_among(&replicas_in(pools, volume), volume)?;
             let mut histories = reports.get(&table.pool_name(pool)).into_iter().flat_map(|report| &report.histories);
             let history = histories.find(|history| history.volume == leader.volume);
             Some((volume.name.to_string(), RewindReport::from(leader.rewind.as_ref()?).with_history(history)))
@@ -157,10 +162,8 @@ fn node_report(node: &Node, response: Response<PoolStatus>, table: &Table) -> Po
 
 /// The report on a pool that responded with `status`.
 pub fn pool_report(name: &str, status: &PoolStatus) -> PoolReport {
-    let unhealthy = status.devices.iter().filter(|device| !device.healthy);
-    let mut details: Vec<String> = unhealthy.map(|device| format!("{}: {}", device.path, device.detail)).collect();
-    let state = if details.is_empty() && !status.duplicate { PoolState::Online } else { PoolState::Degraded };
-    details.extend(ballast_api::findings::of_pool(status).map(str::to_owned));
+    let PoolVerdict { is_degraded, notes: mut details } = judge_pool(status);
+    let state = if is_degraded { PoolState::Degraded } else { PoolState::Online };
     if status.read_only {
         details.push("no free space for new writes".to_owned());
     } else if status.filling {

@@ -233,7 +233,7 @@ async fn status_shows_unknown_instead_of_stale_values() {
     fixture.pools[0].state().hang = true;
     session.kill(1).await;
     let report = session.cluster.status().await;
-    assert_eq!(report.volumes[0].state, VolumeState::Unknown);
+    assert_eq!(report.volumes[0].state, VolumeState::Offline);
     let states: Vec<_> = report.pools.iter().map(|pool| (pool.state, pool.free_bytes)).collect();
     assert_eq!(states, [(PoolState::Unknown, None), (PoolState::Offline, None), (PoolState::Online, Some(90))]);
     assert!(report.pools.iter().all(|pool| pool.id.is_some()));

@@ -233,7 +233,8 @@ impl Running {
                 process.stop_request(),
             )
         });
-        let cluster = Cluster::new(dir.clone(), options.target.portals[0], nodes.collect(), registry);
+        let cluster = Cluster::new(dir.clone(), options.target.portals[0], nodes.collect(), registry)
+            .with_threshold(options.read_only_percent);
         let cluster = Arc::new(cluster.with_read_only(options.read_only.clone()).with_nvme_portals(nvme.all_portals()));
         let mut tasks = cluster::spawn_tasks(&cluster);
         tasks.spawn(listener.serve(Arc::clone(&cluster)));
@@ -243,7 +244,7 @@ impl Running {
 
     /// Starts to move replicas and leaders in the background, so that the pools are used evenly.
     pub fn start_rebalancing(&mut self) {
-        self.tasks.spawn(cluster::rebalance_loop(Arc::clone(&self.cluster), self.options.read_only_percent));
+        self.tasks.spawn(cluster::rebalance_loop(Arc::clone(&self.cluster)));
     }
 
     /// Waits for the children and creates missing volumes. `initialized` is true if an earlier run

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use ballast_api::Cause;
 use ballast_api::k8s::backup::RESTORING;
-use ballast_api::k8s::conditions::causes;
+use ballast_api::k8s::conditions::{causes, has_cause};
 use ballast_api::k8s::device::DeviceHealth;
 use ballast_api::k8s::records::WITNESS;
 use ballast_api::k8s::standby::STANDBY;
@@ -56,8 +56,10 @@ impl Summary for Volume {
             desired: volume.spec.replication_factor,
             healthy: count(&["Healthy"]),
             degraded: count(&["Degraded", "Rebuilding"]),
-            // Alerts ignore a restore, which fails by itself. A standby would stay offline unnoticed.
-            restoring: volume.annotations().contains_key(RESTORING) && !volume.labels().contains_key(STANDBY),
+            // Alerts ignore a restore until it fails. A standby would stay offline unnoticed.
+            restoring: volume.annotations().contains_key(RESTORING)
+                && !volume.labels().contains_key(STANDBY)
+                && !has_cause(&status.conditions, Cause::RestoreFailed),
             causes: causes(&status.conditions).collect(),
         })
     }

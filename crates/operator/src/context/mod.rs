@@ -17,9 +17,10 @@ use ballast_api::PoolId;
 use ballast_api::control::{Peer, PeerTable};
 use ballast_api::k8s::{CStorPool, labels};
 use ballast_kubeutil::Reporter;
+use k8s_openapi::NamespaceResourceScope;
 use k8s_openapi::api::core::v1::Node;
 use kube::runtime::reflector::{ObjectRef, Store};
-use kube::{Client, ResourceExt as _};
+use kube::{Api, Client, Resource, ResourceExt as _};
 
 pub(crate) use self::agenda::POLL;
 use self::exposure::Exposure;
@@ -108,6 +109,11 @@ impl Context {
             restarts: Restarts::default(),
             stores,
         }
+    }
+
+    /// A client for one kind of object in the operator's namespace.
+    pub(crate) fn own<K: Object + Resource<Scope = NamespaceResourceScope>>(&self) -> Api<K> {
+        Api::namespaced(self.client.clone(), &self.options.namespace)
     }
 
     /// Looks up a cached object in the operator's namespace.

@@ -14,7 +14,7 @@ pub(crate) struct Orphans(Mutex<HashMap<(String, VolumeId), Instant>>);
 impl Orphans {
     /// A replica counts as orphaned after this long. While a volume is created or deleted, its
     /// objects and its replicas are observed at different times.
-    pub(crate) const GRACE: Duration = Duration::from_secs(60);
+    pub(crate) const GRACE: Duration = Duration::from_secs(20);
 
     /// The volumes in `unknown` that have been unknown for at least [`Self::GRACE`].
     pub(crate) fn past_grace_period(&self, pool: &str, unknown: &BTreeSet<VolumeId>) -> Vec<VolumeId> {

@@ -52,6 +52,7 @@ struct Indexes {
     replicas_by_volume: Index<CachedReplica>,
     replicas_by_pool: Index<CachedReplica>,
     persistent_by_handle: Index<Packed<PersistentVolume>>,
+    persistent_by_iqn: Index<Packed<PersistentVolume>>,
     persistent_by_claim: Index<Packed<PersistentVolume>>,
     pods_by_volume: Index<Packed<Pod>>,
     pods_by_node: Index<Packed<Pod>>,
@@ -76,6 +77,9 @@ impl Indexes {
                         .volume_handle
                         .clone(),
                 )
+            }),
+            persistent_by_iqn: Index::new(None, |packed: &Packed<PersistentVolume>| {
+                Some(packed.unpack().spec.as_ref()?.iscsi.as_ref()?.iqn.strip_prefix(labels::IQN_PREFIX)?.to_owned())
             }),
             persistent_by_claim: Index::new(None, |packed: &Packed<PersistentVolume>| {
                 let claim = packed.unpack().spec.as_ref()?.claim_ref.clone()?;
@@ -189,6 +193,12 @@ impl Stores {
         unpack(&self.indexes.persistent_by_handle.get(&self.persistent_volumes, handle))
     }
 
+    /// The PersistentVolumes of a volume, whether they use the CSI driver or Kubernetes' iSCSI plugin.
+    pub(crate) fn persistent_volumes_for(&self, volume: &str) -> Vec<Arc<PersistentVolume>> {
+        let in_tree = unpack(&self.indexes.persistent_by_iqn.get(&self.persistent_volumes, volume));
+        [self.persistent_volumes_with(volume), in_tree].concat()
+    }
+
     /// The PersistentVolumes that refer to a PVC, released ones included.
     pub(crate) fn persistent_volumes_of(&self, namespace: &str, claim: &str) -> Vec<Arc<PersistentVolume>> {
         unpack(&self.indexes.persistent_by_claim.get(&self.persistent_volumes, &format!("{namespace}/{claim}")))
@@ -286,6 +296,7 @@ impl Changes {
 
     fn persistent(&self, change: &Change<'_, Packed<PersistentVolume>>) {
         self.indexes.persistent_by_handle.update(change.old, change.new);
+        self.indexes.persistent_by_iqn.update(change.old, change.new);
         self.indexes.persistent_by_claim.update(change.old, change.new);
         self.owned(change);
     }

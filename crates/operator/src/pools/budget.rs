@@ -17,6 +17,7 @@
 //! replicas catch up afterwards. The operator therefore sets `maxUnavailable` to 0 as soon as a pool goes
 //! down, and opens the budget only after it has labelled the pools of the volumes that are recovering.
 
+use ballast_api::k8s::replica::CStorVolumeReplicaStatus;
 use ballast_api::k8s::{CStorPool, StoragePoolClaim, labels};
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::api::policy::v1::{PodDisruptionBudget, PodDisruptionBudgetSpec};
@@ -26,7 +27,7 @@ use kube::api::ListParams;
 use kube::{Api, ResourceExt as _};
 use serde_json::json;
 
-use super::eviction::{Rule, Rules, WHEN_EMPTY};
+use super::eviction::{Blocker, Rule, Rules, WHEN_EMPTY};
 use super::guard;
 use crate::api;
 use crate::context::{Context, allow_eviction_command};
@@ -114,12 +115,27 @@ async fn explain(pool: &CStorPool, rules: &Rules, context: &Context) {
              the volumes' status says why; they may need another node with a pool",
         ),
         _ if !responds => return,
+        (Some(Rule::Refused(blocker)), _) | (Some(Rule::InTurn), Some(blocker)) if passes(blocker, context) => {
+            format!("{blocker}. The drain continues by itself when the volume's replicas have moved or caught up")
+        }
         (Some(Rule::Refused(blocker)), _) | (Some(Rule::InTurn), Some(blocker)) => {
             format!("{blocker}. To evict it anyway, run `{}`", allow_eviction_command(&name))
         }
         _ => return,
     };
     context.publish_event(&*node, true, "DrainWaits", &format!("pool {name} cannot be evicted yet: {reason}")).await;
+}
+
+/// Whether a replica of the volume in question is being rebuilt, and all its pools respond.
+fn passes(blocker: &Blocker, context: &Context) -> bool {
+    let (Blocker::Recovering(volume) | Blocker::InUse(volume)) = blocker else { return false };
+    let replicas = context.replicas_of(volume);
+    let is_rebuilding = |status: &CStorVolumeReplicaStatus| ["", "Init", "Rebuilding"].contains(&status.phase.as_str());
+    replicas.iter().all(|replica| context.observations.fresh(&replica.summary.pool).is_some())
+        && replicas
+            .iter()
+            .filter_map(|replica| replica.try_unpack())
+            .any(|one| one.status.as_ref().is_none_or(is_rebuilding))
 }
 
 fn label_of(pod: &Pod) -> Option<&str> {

@@ -25,6 +25,7 @@ use crate::api;
 use crate::clock;
 use crate::context::{Context, is_draining};
 use crate::error::Error;
+use crate::lost;
 use crate::nodes::{Departure, is_cordoned};
 
 /// Changes of devices and nodes do not trigger this controller.
@@ -275,6 +276,16 @@ fn status(claim: &StoragePoolClaim, claim_pools: &[&CStorPool], selection: &Sele
 async fn delete(claims: &Api<StoragePoolClaim>, claim: &StoragePoolClaim, context: &Context) -> Result<Action, Error> {
     let all: Api<CStorPool> = Api::all(context.client.clone());
     let claim_selector = ListParams::default().labels(&format!("{}={}", labels::STORAGE_POOL_CLAIM, claim.name_any()));
+    if lost::is_kind_terminating::<StoragePoolClaim>(context).await? {
+        lost::record_object(claim, context).await?;
+        lost::disown(all, &claim_selector, claim).await?;
+        finalizer::remove(claims, claim, labels::CLAIM_FINALIZER).await?;
+        return Ok(Action::await_change());
+    }
+    // The cached object may have gone with its CRD.
+    if api::get(claims, &claim.name_any()).await?.is_none_or(|fresh| fresh.uid() != claim.uid()) {
+        return Ok(Action::await_change());
+    }
     let pools = all.list(&claim_selector).await?.items;
     let forced = claim.annotations().get(labels::FORCE_DELETE).is_some_and(|value| value == "true");
     let name = claim.name_any();

@@ -142,8 +142,8 @@ fn orphaned(
     };
     let listed: Vec<String> = orphan_ids.iter().take(MAX_LISTED_VOLUMES).filter_map(describe).collect();
     let message = format!(
-        "{} replicas belong to volumes that have no CStorVolume: {}{}. To recover one, create a CStorVolume \
-         of that name with the annotation openebs.io/adopt=ID. To delete its data permanently, run `kubectl \
+        "{} replicas belong to volumes that have no CStorVolume: {}{}. To recover them, run `kubectl ballast \
+         adopt`. To delete a replica permanently, run `kubectl \
          annotate csp {} {}{first}=true`",
         orphan_ids.len(),
         listed.join(", "),

@@ -3,8 +3,12 @@
 use std::time::Duration;
 
 use ballast_api::control::VolumeRef;
+use ballast_api::k8s::records::DISCARD_REFUSED;
 use ballast_api::k8s::{CStorPool, CStorVolumeReplica, labels};
 use ballast_api::{PoolId, VolumeId};
+use ballast_planner::internal::lineage;
+use ballast_planner::internal::removal::{Needed, check_discard};
+use ballast_planner::view::Group;
 use futures_util::{StreamExt as _, stream};
 use kube::{Api, ResourceExt as _};
 use serde_json::json;
@@ -19,12 +23,30 @@ use crate::retire::retire;
 const RETIREMENT_WAIT: Duration = Duration::from_secs(3);
 const PARALLEL_RETIREMENTS: usize = 16;
 
-/// Whether the operator recorded the deletion, for a volume that still exists.
+/// Whether the operator recorded the deletion, for a volume that still exists in its object or in other pools.
 fn needs_audit(pool: &CStorPool, pending: &PendingDeletion, context: &Context) -> bool {
     if pending.is_kept_by(pool) {
         return true;
     }
-    pending.replica != 0 && !pending.unused && is_live(pending.volume, context)
+    pending.replica != 0 && !pending.unused && (is_live(pending.volume, context) || is_orphan(pending.volume, context))
+}
+
+/// Whether the volume has no object, and a replica that nobody has asked to delete.
+fn is_orphan(volume: VolumeId, context: &Context) -> bool {
+    let stays = |pool: &str| {
+        context.pool(pool).is_some_and(|pool| pending_deletions(&pool).iter().all(|pending| pending.volume != volume))
+    };
+    context.volumes_with_id(volume).is_empty()
+        && context.observations.replicas(volume).iter().any(|(pool, _)| stays(pool))
+}
+
+/// Checks an administrator's request to delete the replica of a volume that exists. It may be out of date.
+fn check_request(pool: &CStorPool, id: PoolId, pending: &PendingDeletion, context: &Context) -> Result<(), Needed> {
+    let held = context.observations.replica(&pool.name_any(), pending.volume);
+    let Some(held) = held.filter(|_| pending.replica == 0 && is_live(pending.volume, context)) else { return Ok(()) };
+    let found = context.observations.replicas(pending.volume);
+    let leader = lineage::leader(found.iter().map(|(pool, status)| (pool, status)), |_| true);
+    check_discard(&held, id.as_bytes(), leader.map(|(pool, leader)| Group::led_by(leader, pool.clone())).as_ref())
 }
 
 fn is_live(volume: VolumeId, context: &Context) -> bool {
@@ -33,8 +55,8 @@ fn is_live(volume: VolumeId, context: &Context) -> bool {
 
 /// Whether the replica is a voter that has its CStorVolumeReplica again.
 async fn is_revoked(pending: &PendingDeletion, context: &Context) -> bool {
-    let statuses = context.observations.replicas(pending.volume).into_iter().map(|(_, status)| status);
-    let Some(leader) = statuses.filter(|status| status.is_leader()).max_by_key(|status| status.term) else {
+    let found = context.observations.replicas(pending.volume);
+    let Some(((), leader)) = lineage::leader(found.iter().map(|(_, status)| ((), status)), |_| true) else {
         return false;
     };
     let is_record = |object: &CStorVolumeReplica| {
@@ -68,8 +90,10 @@ pub(super) fn awaits_audit(pool: &CStorPool, context: &Context) -> bool {
 }
 
 pub(super) async fn carry_out(pool: &CStorPool, context: &Context, endpoint: &str, id: PoolId) {
-    let (audited, plain): (Vec<_>, Vec<_>) =
-        pending_deletions(pool).into_iter().partition(|pending| needs_audit(pool, pending, context));
+    let mut all = pending_deletions(pool);
+    // The volume's controller has yet to decide whether its data stays.
+    all.retain(|pending| context.volumes_with_id(pending.volume).is_empty() || is_live(pending.volume, context));
+    let (audited, plain): (Vec<_>, Vec<_>) = all.into_iter().partition(|pending| needs_audit(pool, pending, context));
     for pending in plain {
         delete(pool, context, (endpoint, id), pending).await;
     }
@@ -81,7 +105,14 @@ pub(super) async fn carry_out(pool: &CStorPool, context: &Context, endpoint: &st
 async fn delete(pool: &CStorPool, context: &Context, (endpoint, id): (&str, PoolId), pending: PendingDeletion) {
     let (name, PendingDeletion { volume, replica, unused }) = (pool.name_any(), pending);
     let request = VolumeRef { volume: volume.to_bytes(), pool: id.to_bytes(), replica, unused };
+    let mut annotations = json!({});
     let deleted = if is_revoked(&pending, context).await {
+        Ok(())
+    } else if let Err(needed) = check_request(pool, id, &pending, context) {
+        // The request is withdrawn, so that it cannot take effect later.
+        let note = format!("the replica of volume {volume} was not deleted: {needed}");
+        context.publish_event(pool, true, "DiscardRefused", &note).await;
+        annotations[DISCARD_REFUSED] = json!(note);
         Ok(())
     } else if needs_audit(pool, &pending, context) {
         retire(endpoint, volume, request, context).await
@@ -101,7 +132,8 @@ async fn delete(pool: &CStorPool, context: &Context, (endpoint, id): (&str, Pool
     };
     if annotation.is_none() || !pending.is_kept_by(pool) {
         let pools: Api<CStorPool> = Api::all(context.client.clone());
-        let patch = json!({ "metadata": { "annotations": { pending.key(): annotation } } });
+        annotations[pending.key()] = json!(annotation);
+        let patch = json!({ "metadata": { "annotations": annotations } });
         if let Err(error) = api::merge(&pools, &name, &patch).await {
             tracing::warn!(pool = name, %volume, %error, "cannot record a deletion; will retry");
         }

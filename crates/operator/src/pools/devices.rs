@@ -3,6 +3,7 @@
 //! A BlockDeviceClaim is named after its device, so the API server lets only one pool claim it. The
 //! node disk manager wipes a released device before it can be claimed again.
 
+use ballast_api::control::PoolStatus;
 use ballast_api::k8s::device::{BlockDevice, ClaimRef};
 use ballast_api::k8s::pool::{CStorPool, PoolDevice};
 use ballast_api::k8s::{BlockDeviceClaim, labels};
@@ -119,11 +120,16 @@ pub(crate) async fn release_devices(pool: &CStorPool, context: &Context) -> Resu
 
 /// Releases the devices that the pool has claimed but that are no longer in its spec. A moved file
 /// is in the spec by its path. Its node does not matter: a mistaken move must not wipe anything.
-pub(crate) async fn release_replaced(pool: &CStorPool, context: &Context) -> Result<(), Error> {
+/// Neither must an older copy of the spec, so the devices that the `running` pool uses stay too.
+pub(crate) async fn release_replaced(pool: &CStorPool, running: &PoolStatus, context: &Context) -> Result<(), Error> {
     let name = pool.name_any();
+    let is_open = |device: &BlockDevice| {
+        let paths = || device.spec.devlinks.iter().flat_map(|links| &links.links).chain([&device.spec.path]);
+        running.devices.iter().flat_map(|mirror| &mirror.sides).any(|leg| paths().any(|path| *path == leg.path))
+    };
     let is_in_spec = |device: &str| {
         pool.spec.group.iter().flat_map(|group| &group.block_device).any(|d| d.name == device)
-            || context.cached(&context.devices, device).is_some_and(|file| moved::is_at_path_of(&file, pool))
+            || context.cached(&context.devices, device).is_some_and(|d| moved::is_at_path_of(&d, pool) || is_open(&d))
     };
     let claims = context.device_claims.state();
     let pool_claims = claims.iter().filter(|claim| claim.labels().get(labels::CSTOR_POOL) == Some(&name));

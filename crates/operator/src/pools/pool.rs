@@ -9,7 +9,7 @@ use ballast_api::control::PoolStatus;
 use ballast_api::k8s::conditions::{IMPAIRED, problem};
 use ballast_api::k8s::config::{Config, PoolSettings};
 use ballast_api::k8s::pool::CStorPoolStatus;
-use ballast_api::k8s::{CStorPool, CStorVolumeReplica, labels};
+use ballast_api::k8s::{BlockDeviceClaim, CStorPool, CStorVolumeReplica, labels};
 use ballast_api::{PoolId, VolumeId};
 use ballast_kubeutil::finalizer;
 use k8s_openapi::api::apps::v1::Deployment;
@@ -29,6 +29,7 @@ use crate::api;
 use crate::clock;
 use crate::context::{Context, Restart};
 use crate::error::Error;
+use crate::lost;
 use crate::nodes::{Departure, is_cordoned};
 use crate::objects::{metadata, text_map};
 
@@ -273,7 +274,7 @@ async fn finish_leg_replacements(pool: &CStorPool, response: &PoolStatus, contex
         let patch = json!({ "metadata": { "annotations": { labels::LOST_SIDES: null } } });
         api::merge(&pools, &pool.name_any(), &patch).await?;
     }
-    release_replaced(pool, context).await
+    release_replaced(pool, response, context).await
 }
 
 /// Applies the ConfigMap of pool addresses, for pools that start while the operator is down.
@@ -384,6 +385,21 @@ fn restart_blocker(name: &str, context: &Context) -> Option<String> {
         .map(|volume| format!("volume {volume} is not Healthy"))
 }
 
+/// Lets the CStorPool go with its CRD. The pool keeps running, and keeps its devices.
+async fn abandon(pools: &Api<CStorPool>, pool: &CStorPool, context: &Context) -> Result<Action, Error> {
+    lost::record_object(pool, context).await?;
+    let dependents = ListParams::default().labels(&format!("{}={}", labels::CSTOR_POOL, pool.name_any()));
+    lost::disown(context.own::<Deployment>(), &dependents, pool).await?;
+    lost::disown(context.own::<Service>(), &dependents, pool).await?;
+    let claims = context.own::<BlockDeviceClaim>();
+    for claim in api::list(&claims, &dependents).await? {
+        finalizer::remove(&claims, &claim, labels::DEVICE_CLAIM_FINALIZER).await?;
+    }
+    finalizer::remove(pools, pool, labels::POOL_FINALIZER).await?;
+    context.observations.forget(&pool.name_any());
+    Ok(Action::await_change())
+}
+
 /// Finalizes a pool. Waits for the volume controller to move its replicas, then deletes its
 /// Deployment and Service, and releases its devices.
 async fn delete(pools: &Api<CStorPool>, pool: &CStorPool, context: &Context) -> Result<Action, Error> {
@@ -392,6 +408,9 @@ async fn delete(pools: &Api<CStorPool>, pool: &CStorPool, context: &Context) -> 
     let fresh = pools.get_opt(&name).await?.filter(|fresh| fresh.uid() == pool.uid());
     let Some(pool) = fresh.as_ref() else { return Ok(Action::await_change()) };
     finalize_ownerless(&name, context).await?;
+    if lost::is_kind_terminating::<CStorPool>(context).await? {
+        return abandon(pools, pool, context).await;
+    }
     let forced = pool.annotations().get(labels::FORCE_DELETE).is_some_and(|value| value == "true");
     let mut replicas = context.replicas_in(&name).len();
     if replicas == 0 && !forced {

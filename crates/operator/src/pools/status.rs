@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use ballast_api::ReplicaRole;
 use ballast_api::control::PoolStatus;
 use ballast_api::k8s::pool::{CStorPoolStatus, PoolCapacity};
 use ballast_api::size::short;
+use ballast_planner::internal::verdict::judge_pool;
 
 pub use crate::compat::pool_status::*;
 
@@ -47,27 +47,9 @@ pub fn status(
     let mut new = old.clone();
     match state {
         ObservedState::Answers(pool) => {
-            let unhealthy: Vec<String> = pool
-                .devices
-                .iter()
-                .filter(|device| !device.healthy)
-                .map(|device| format!("{}: {}", device.path, device.detail))
-                .collect();
-            let failed = pool.replicas.iter().filter(|replica| replica.role() == ReplicaRole::Failed).count();
-            (new.phase, new.message) = match (unhealthy.is_empty(), failed) {
-                (false, _) => (String::from("Degraded"), format!("unhealthy devices: {}", unhealthy.join("; "))),
-                (true, 0) => (String::from("Healthy"), String::new()),
-                (true, failed) => {
-                    (String::from("Degraded"), format!("{failed} replicas failed to start; see the pool's log"))
-                }
-            };
-            if let Some(finding) = ballast_api::findings::of_pool(pool) {
-                new.message =
-                    if new.message.is_empty() { finding.to_owned() } else { format!("{}; {finding}", new.message) };
-            }
-            if pool.duplicate {
-                new.phase = String::from("Degraded");
-            }
+            let verdict = judge_pool(pool);
+            new.phase = String::from(if verdict.is_degraded { "Degraded" } else { "Healthy" });
+            new.message = verdict.notes.join("; ");
             new.capacity = PoolCapacity {
                 total: short(pool.capacity_bytes),
                 free: short(pool.free_bytes),

@@ -1,9 +1,9 @@
-//! Deletes the volumes that are kept for an undelete, when they expire or a pool needs their space.
+//! Deletes the volumes that are kept for an undelete when they expire, and their replicas when a pool needs the space.
 //!
 //! Each write names the version that it was decided on, so it loses against an undelete. The waits are held in
 //! memory, and a restart only lengthens them.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,9 +15,10 @@ use ballast_api::k8s::{CStorPool, CStorVolume};
 use jiff::Timestamp;
 use kube::api::{DeleteParams, Preconditions};
 use kube::{Api, ResourceExt as _};
-use serde_json::{Value, json};
+use serde_json::json;
 use tokio::time::Instant;
 
+use super::usage;
 use crate::api;
 use crate::context::Context;
 use crate::pending_deletion::pending_deletions;
@@ -31,8 +32,6 @@ const SHORT_PERCENT: u64 = 2;
 const SETTLE: Duration = Duration::from_secs(15);
 /// The same while many blocks await freeing. It is bounded, because clones may hold them for good.
 const FREEING_TIMEOUT: Duration = Duration::from_secs(300);
-/// The CSI controller's record of VolumeSnapshots.
-const SNAPSHOTS: &str = "openebs.io/snapshots";
 
 /// The status message of a volume whose PVC was deleted.
 pub(super) fn note(volume: &CStorVolume) -> String {
@@ -45,6 +44,11 @@ pub(super) fn note(volume: &CStorVolume) -> String {
             format!("deleted; kept until {:.0}", end.unwrap_or(Timestamp::MAX))
         }
     }
+}
+
+/// The pools in which a kept volume has given up its replica. After an undelete, there are none.
+pub(super) fn yielded(volume: &CStorVolume) -> Vec<String> {
+    Kept::of(volume).and_then(Result::ok).map(|kept| kept.yielded).unwrap_or_default()
 }
 
 /// Never returns.
@@ -140,7 +144,7 @@ impl Keeper {
         }
     }
 
-    /// Deletes at most one volume.
+    /// Deletes at most one replica, or one volume if no other pool can keep it.
     async fn relieve(&mut self, candidates: &[Candidate], context: &Context) {
         let mut before = std::mem::take(&mut self.shortages);
         if candidates.is_empty() {
@@ -149,9 +153,7 @@ impl Keeper {
         for pool in context.pools.state() {
             let name = pool.name_any();
             let Some(seen) = context.observations.fresh(&name) else { continue };
-            let writable = context.observations.report(&name).and_then(|report| report.writable_bytes);
-            let is_short = seen.status.read_only || writable.is_some_and(|bytes| bytes <= margin(&seen.status));
-            if !is_short || awaits_deletion(&pool, context) {
+            if !is_short(&name, context) || awaits_deletion(&pool, context) {
                 continue;
             }
             let mut shortage = before.remove(&name).unwrap_or(Shortage { since: Instant::now(), deleted_bytes: 0 });
@@ -160,17 +162,44 @@ impl Keeper {
             if !is_lasting {
                 continue;
             }
-            let oldest = candidates.iter().find(|candidate| frees_space(&candidate.volume, &name, context));
+            let oldest = candidates
+                .iter()
+                .find(|one| !one.kept.yielded.contains(&name) && frees_space(&one.volume, &name, context));
             let Some(Candidate { volume, kept }) = oldest else { continue };
             // Its other pools gain space too, and a request that failed may have taken effect.
             self.shortages.clear();
-            if release(volume, context).await {
+            let holders = context.replicas_of(&volume.name_any());
+            let mut others = holders.iter().map(|replica| &replica.summary).filter(|one| !one.is_witness);
+            if others.any(|other| !kept.yielded.contains(&other.pool) && !is_short(&other.pool, context)) {
+                yield_replica(volume, kept, &pool, context).await;
+            } else if release(volume, context).await {
                 let (volume, claim) = (volume.name_any(), claim_of(kept));
                 let note = format!("deleted the kept volume {volume} of PVC {claim}: pool {name} is short of space");
                 context.publish_event(&*pool, true, "KeptVolumeYielded", &note).await;
             }
             return;
         }
+    }
+}
+
+fn is_short(pool: &str, context: &Context) -> bool {
+    let writable = context.observations.report(pool).and_then(|report| report.writable_bytes);
+    let seen = context.observations.fresh(pool);
+    seen.is_some_and(|seen| seen.status.read_only || writable.is_some_and(|bytes| bytes <= margin(&seen.status)))
+}
+
+/// Has the volume's controller remove the replica in `pool`, after an audit and without a replacement.
+async fn yield_replica(volume: &CStorVolume, kept: &Kept, pool: &CStorPool, context: &Context) {
+    let (name, mut kept) = (volume.name_any(), kept.clone());
+    kept.yielded.push(pool.name_any());
+    let metadata =
+        json!({ "resourceVersion": volume.resource_version(), "annotations": { KEPT: json!(kept).to_string() } });
+    match api::merge(&context.own::<CStorVolume>(), &name, &json!({ "metadata": metadata })).await {
+        Ok(()) => {
+            let note = format!("the kept volume {name} of PVC {} gives up its replica in this pool", claim_of(&kept));
+            context.publish_event(pool, true, "KeptVolumeYielded", &note).await;
+        }
+        Err(error) => tracing::info!(volume = name, %error, "cannot shrink a kept volume; will check it again"),
     }
 }
 
@@ -189,7 +218,11 @@ fn replica_in(pool: &str, volume: &CStorVolume, context: &Context) -> Option<Rep
 /// Whether the pool still holds a replica that is about to be deleted.
 fn awaits_deletion(pool: &CStorPool, context: &Context) -> bool {
     let is_leaving = |volume: &Arc<CStorVolume>| {
-        volume.metadata.deletion_timestamp.is_some() && replica_in(&pool.name_any(), volume, context).is_some()
+        // Without a quorum, a replica that has yielded stays.
+        let is_served = volume.status.as_ref().is_some_and(|status| ["Healthy", "Degraded"].contains(&&*status.phase));
+        let has_yielded = is_served && yielded(volume).contains(&pool.name_any());
+        (volume.metadata.deletion_timestamp.is_some() || has_yielded)
+            && replica_in(&pool.name_any(), volume, context).is_some()
     };
     pending_deletions(pool).iter().any(|pending| !pending.unused) || context.volumes.state().iter().any(is_leaving)
 }
@@ -207,8 +240,7 @@ fn frees_space(volume: &CStorVolume, pool: &str, context: &Context) -> bool {
 
 /// Also true if the record is malformed.
 fn has_snapshots(volume: &CStorVolume) -> bool {
-    let Some(text) = volume.annotations().get(SNAPSHOTS) else { return false };
-    !serde_json::from_str::<BTreeMap<String, Value>>(text).is_ok_and(|snapshots| snapshots.is_empty())
+    usage::snapshots(volume).is_none_or(|snapshots| !snapshots.is_empty())
 }
 
 /// Deletes the volume, or leaves that to the deletion of its last VolumeSnapshot. Returns whether it succeeded.

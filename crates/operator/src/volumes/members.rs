@@ -4,21 +4,22 @@ use std::sync::Arc;
 
 use ballast_api::k8s::records::{Origin, Record as _};
 use ballast_api::k8s::{CStorPool, CStorVolume, CStorVolumeReplica, labels};
+use ballast_kubeutil::finalizer;
+use ballast_planner::internal::membership::{Action, Goal, is_damaged};
 use ballast_planner::repair::Role;
-use ballast_planner::step::{Plan, Step, plan};
+use ballast_planner::step::{Plan, Step};
 use ballast_planner::view::{Replica, View};
-use ballast_planner::witness;
 use kube::api::ListParams;
 use kube::{Api, ResourceExt as _};
 use tokio::time::Instant;
 
 use super::moves::{self, Moving};
 use super::view::view;
-use super::{placement, pool_calls, repair, usage};
-use crate::api;
+use super::{adopt, kept, placement, pool_calls, repair, usage};
 use crate::context::{Context, is_draining};
 use crate::error::Error;
 use crate::ids::volume_id;
+use crate::{api, lost};
 
 /// The replica objects of a volume, and their state.
 pub(super) struct Members {
@@ -70,11 +71,15 @@ impl Members {
         // A stale cache must not make a healthy volume's status flap either.
         let next = self.next(volume, context);
         let is_healthy = next == Plan::default() && self.view.replicas.iter().all(Replica::here);
-        let needs_nothing = self.moving.is_none() && (is_healthy || (next.step.is_none() && self.matches_group()));
-        if needs_nothing {
+        let stays = self.replicas.iter().all(|replica| replica.metadata.deletion_timestamp.is_none());
+        if self.moving.is_none() && stays && (is_healthy || next.step.is_none()) && self.matches_group() {
             return Ok(next);
         }
         self.confirm(volume, context).await?;
+        self.release_lost_objects(context).await?;
+        if !self.matches_group() && adopt::record_missing_members(volume, &self.view, context).await? {
+            *self = Self::observe(volume, list_replicas(volume, context).await?, false, context)?;
+        }
         // No pool would refuse to delete a replica that is still needed, so confirm the membership
         // with fresh polls.
         if matches!(self.next(volume, context).step, Some(Step::Drop { .. })) {
@@ -93,7 +98,7 @@ impl Members {
         if in_use || is_moving { usage::essential_pools(&self.view) } else { Vec::new() }
     }
 
-    /// Carries out the plan. If there is nothing to repair, it adds a witness, expands the volume or
+    /// Carries out the plan. If there is nothing to repair, it adds a missing witness, expands the volume or
     /// starts a move. Returns the plan with the text for the status.
     pub(super) async fn advance(
         &mut self,
@@ -106,17 +111,20 @@ impl Members {
         if let Some(moving) = self.moving {
             moving.conclude(volume, &self.view, context).await?;
         }
-        if let Some(step) = next.step.clone() {
-            match repair::execute(volumes, volume, &self.view, &self.replicas, &step, context).await {
-                Ok(None) => {}
-                // A free pool may take long to appear, and must not block an expansion meanwhile.
-                Ok(Some(shortage)) => next = Plan { step: None, waiting: Some(shortage) },
-                Err(error @ Error::Api(_)) => return Err(error),
-                Err(error) => next.waiting = Some(error.to_string()),
-            }
+        let mut action = self.resolve(volume, next.step.clone(), context);
+        if self.is_cached && matches!(action.0, Action::Add(Role::Witness, _)) {
+            self.confirm(volume, context).await?;
+            action = self.resolve(volume, None, context);
+        }
+        let added_witness = matches!(action.0, Action::Add(Role::Witness, _));
+        match repair::execute(volumes, volume, &self.view, &self.replicas, &action.0, context).await {
+            // A free pool may take long to appear, and must not block an expansion meanwhile.
+            Ok(()) if matches!(action.0, Action::NoFreePool) => next = Plan { step: None, waiting: action.1 },
+            Ok(()) => {}
+            Err(error @ Error::Api(_)) => return Err(error),
+            Err(error) => next.waiting = Some(error.to_string()),
         }
         let proposal = moves::take_proposal(volume, context);
-        let added_witness = next.step.is_none() && self.add_witness(volumes, volume, context).await?;
         let needed = self.needed_pools(in_use);
         if proposal.is_some() || needed.iter().filter_map(|p| context.pool(p)).any(|p| context.is_on_cordoned_node(&p))
         {
@@ -147,11 +155,30 @@ impl Members {
     }
 
     fn next(&self, volume: &CStorVolume, context: &Context) -> Plan {
-        let (wanted, grace) = (kept(volume, &self.view, context), context.options.replica_grace_period);
-        match self.moving {
-            Some(moving) => moving.replicas.plan(&self.view, wanted, grace),
-            None => plan(&self.view, wanted, grace),
+        self.goal(volume, context).plan(&self.view)
+    }
+
+    fn goal(&self, volume: &CStorVolume, context: &Context) -> Goal {
+        goal(volume, &self.view, context).with_move(self.moving.map(|moving| moving.replicas))
+    }
+
+    /// The action for `step`, and why no pool can take a new replica.
+    fn resolve(&self, volume: &CStorVolume, step: Option<Step>, context: &Context) -> (repair::Action, Option<String>) {
+        let mut pools = repair::FreePools::new(volume, &self.replicas, &self.view, context);
+        (self.goal(volume, context).resolve(&self.view, step, &mut pools), pools.shortage)
+    }
+
+    /// Lets the objects go that are only being deleted with their CRD. They are recorded again once that is back.
+    async fn release_lost_objects(&self, context: &Context) -> Result<(), Error> {
+        let terminating: Vec<_> =
+            self.replicas.iter().filter(|one| one.metadata.deletion_timestamp.is_some()).collect();
+        if terminating.is_empty() || !lost::is_kind_terminating::<CStorVolumeReplica>(context).await? {
+            return Ok(());
         }
+        for replica in terminating {
+            finalizer::remove(&context.own(), replica, labels::REPLICA_FINALIZER).await?;
+        }
+        Err(Error::NotYet(String::from("the CRD of CStorVolumeReplicas is being deleted")))
     }
 
     /// Whether the leader reports exactly the members that have objects.
@@ -177,54 +204,31 @@ impl Members {
         }
         Ok(())
     }
-
-    /// Creates the CStorVolumeReplica of a missing witness, if a pool is free. Returns whether it did.
-    async fn add_witness(
-        &mut self,
-        volumes: &Api<CStorVolume>,
-        volume: &mut CStorVolume,
-        context: &Context,
-    ) -> Result<bool, Error> {
-        let choose = |this: &Self, volume: &CStorVolume| {
-            let is_missing = witness::is_missing(&this.view, wanted(volume));
-            is_missing.then(|| placement::choose_witness(&placement::founding(volume, &this.replicas), context))?
-        };
-        if choose(self, volume).is_none() {
-            return Ok(false);
-        }
-        self.confirm(volume, context).await?;
-        let Some(pool) = choose(self, volume) else { return Ok(false) };
-        repair::add_member(volumes, volume, &self.replicas, &pool, (Role::Witness, None), context).await?;
-        Ok(true)
-    }
 }
 
-fn wanted(volume: &CStorVolume) -> usize {
-    usize::try_from(volume.spec.replication_factor).unwrap_or(1)
+/// The number of data replicas that the volume should have.
+pub(super) fn wanted(volume: &CStorVolume) -> usize {
+    let configured = usize::try_from(volume.spec.replication_factor).unwrap_or(1);
+    configured.saturating_sub(kept::yielded(volume).len()).max(configured.min(1))
 }
 
-/// Like [`wanted`], but a damaged volume is not scaled down. Damage is reported only while no reachable
-/// replica has a good copy, so the replica that would go may be the one that has it.
-fn kept(volume: &CStorVolume, view: &View, context: &Context) -> usize {
-    let stays = |replica: &&Replica| {
-        let is_voter = view.group.as_ref().is_some_and(|group| group.is_voter(replica.id));
-        is_voter && !replica.is_witness() && !replica.deleting
-    };
-    let voters = view.replicas.iter().filter(stays).count();
-    let is_damaged = |replica: &Replica| {
-        let status = volume_id(volume).ok().and_then(|id| context.observations.replica(&replica.pool, id));
-        status.is_some_and(|status| status.damaged_blocks > 0)
-    };
-    if voters > wanted(volume) && view.replicas.iter().any(is_damaged) { voters } else { wanted(volume) }
+fn goal(volume: &CStorVolume, view: &View, context: &Context) -> Goal {
+    let status = |replica: &Replica| context.observations.replica(&replica.pool, volume_id(volume).ok()?);
+    // Damage matters only to a volume that has a replica too many.
+    let members = view.replicas.iter().filter(|_| view.replicas.len() > wanted(volume));
+    let statuses: Vec<_> = members.filter_map(status).collect();
+    Goal::new(view, wanted(volume), is_damaged(statuses.iter()), context.options.replica_grace_period)
 }
 
 /// Marks the replicas in draining or terminating pools. The same applies to a clone's replicas in
-/// pools of another claim, where the clone had to start.
+/// pools of another claim, where the clone had to start, and to those that a kept volume has yielded.
 fn mark_displaced(volume: &CStorVolume, view: &mut View, context: &Context) {
     let is_clone = volume.annotations().contains_key(Origin::KEY);
     let foreign =
         |pool: &CStorPool| pool.labels().get(labels::STORAGE_POOL_CLAIM) != Some(&volume.spec.storage_pool_claim);
+    let yielded = kept::yielded(volume);
     for replica in &mut view.replicas {
+        replica.deleting |= yielded.contains(&replica.pool) && !replica.is_witness();
         replica.deleting |=
             context.pool(&replica.pool).is_some_and(|pool| is_draining(&pool) || (is_clone && foreign(&pool)));
     }
@@ -238,7 +242,7 @@ fn mark_surplus(volume: &CStorVolume, replicas: &[CStorVolumeReplica], view: &mu
     let is_sound = |replica: &Replica| {
         replica.here() && !replica.deleting && group.is_voter(replica.id) && group.caught_up(replica.id)
     };
-    let count = data().count().saturating_sub(kept(volume, view, context));
+    let count = data().count().saturating_sub(goal(volume, view, context).replicas);
     if count == 0 || !data().all(is_sound) {
         return;
     }

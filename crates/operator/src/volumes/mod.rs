@@ -3,13 +3,17 @@
 //! `volume` is the controller, and `members` its part for a volume that has a Raft group. `form`,
 //! `repair`, `moves`, `target` and `locality` carry out the steps that [`ballast_planner`] decides.
 //! [`view`], [`status`], [`objects`] and `placement` do no I/O. `queue` and `triggers` decide when it runs.
+//! `deletion` decides whether the data goes with a CStorVolume. `description`, `orphans` and `adopt` bring one back.
 
 mod adopt;
 mod capacity;
+mod deletion;
+pub(crate) mod description;
 pub(crate) mod evacuate;
 mod follow;
 pub(crate) mod form;
 pub(crate) mod history;
+mod hold;
 mod idle;
 pub(crate) mod kept;
 mod locality;
@@ -18,6 +22,7 @@ mod moves;
 mod nvme;
 pub mod objects;
 mod origin;
+pub(crate) mod orphans;
 mod placement;
 mod pool_calls;
 pub(crate) mod queue;

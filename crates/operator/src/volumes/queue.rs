@@ -4,7 +4,9 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
+use ballast_api::Cause;
 use ballast_api::k8s::CStorVolume;
+use ballast_api::k8s::conditions::causes;
 use ballast_api::k8s::volume::CStorVolumeStatus;
 use ballast_kubeutil::{Priority, Workers};
 use futures_util::future::BoxFuture;
@@ -98,7 +100,10 @@ async fn await_first_polls(context: &Context) {
 
 /// Creation, deletion and repair come before volumes that are healthy or wait for their first target.
 fn priority(volume: &CStorVolume) -> Priority {
-    let only_waits = |status: &CStorVolumeStatus| status.formed && ["Healthy", "Init"].contains(&status.phase.as_str());
+    let only_waits = |status: &CStorVolumeStatus| {
+        let is_held = causes(&status.conditions).next().is_some_and(Cause::is_planned);
+        status.formed && (is_held || ["Healthy", "Init"].contains(&status.phase.as_str()))
+    };
     if volume.metadata.deletion_timestamp.is_none() && volume.status.as_ref().is_some_and(only_waits) {
         Priority::Routine
     } else {

@@ -91,7 +91,7 @@ pub(crate) async fn delete_replica(
 }
 
 /// The volume's former replicas that their pools hold back for an audit.
-pub(super) fn kept_replicas(volume: &CStorVolume, context: &Context) -> Vec<(Arc<CStorPool>, PendingDeletion)> {
+fn kept_replicas(volume: &CStorVolume, context: &Context) -> Vec<(Arc<CStorPool>, PendingDeletion)> {
     let mut kept = Vec::new();
     for pool in context.pools.state() {
         let is_kept = |pending: &PendingDeletion| volume_id(volume) == Ok(pending.volume) && pending.is_kept_by(&pool);

@@ -1,4 +1,4 @@
-//! Carries out one [`Step`] of the planner.
+//! Finds pools for the planner, and carries out its [`Action`].
 
 use ballast_api::control::{
     AddLearnerRequest, ChangeVotersRequest, CreateReplicaRequest, GrowVolumeRequest, Member, RemoveLearnerRequest,
@@ -6,9 +6,10 @@ use ballast_api::control::{
 use ballast_api::k8s::records::{Record as _, Salvage};
 use ballast_api::k8s::{CStorPool, CStorVolume, CStorVolumeReplica, labels};
 use ballast_api::{BlockCount, PoolId, ReplicaId};
-use ballast_planner::internal::salvage::generation;
+use ballast_planner::internal::lineage::generation;
+use ballast_planner::internal::membership::{self, Pools};
 use ballast_planner::layout::Purpose;
-use ballast_planner::repair::{Role, dropped_voter, free_a_pool};
+use ballast_planner::repair::Role;
 use ballast_planner::step::Step;
 use ballast_planner::view::{Replica, State, View};
 use kube::{Api, ResourceExt as _};
@@ -25,17 +26,71 @@ use crate::error::Error;
 use crate::ids::{pool_of, volume_id};
 use crate::pending_deletion::pending_deletions;
 
-/// Executes `step`. If no pool can take a new replica, it does nothing and returns the reason.
-pub(crate) async fn execute(
+pub(super) type Action = membership::Action<(CStorPool, PoolId)>;
+
+/// The pools that could take a member of one volume.
+pub(super) struct FreePools<'a> {
+    volume: &'a CStorVolume,
+    replicas: &'a [CStorVolumeReplica],
+    view: &'a View,
+    context: &'a Context,
+    /// Why none could take a data replica.
+    pub(super) shortage: Option<String>,
+}
+
+impl<'a> FreePools<'a> {
+    pub(super) fn new(
+        volume: &'a CStorVolume,
+        replicas: &'a [CStorVolumeReplica],
+        view: &'a View,
+        context: &'a Context,
+    ) -> Self {
+        Self { volume, replicas, view, context, shortage: None }
+    }
+}
+
+impl Pools for FreePools<'_> {
+    type Pool = (CStorPool, PoolId);
+
+    fn free(&mut self, role: Role) -> Option<Self::Pool> {
+        let Self { volume, replicas, view, context, .. } = *self;
+        if role == Role::Witness {
+            return placement::choose_witness(&placement::founding(volume, replicas), context);
+        }
+        let subject = placement::observed(volume, replicas, view, context);
+        let chosen = placement::choose(&subject, 1, Purpose::Data, |_| true, context);
+        chosen.map_err(|shortage| self.shortage = Some(placement::explain(&shortage))).ok()?.pop()
+    }
+
+    fn could_hold_data(&self, witness: &Replica) -> bool {
+        let subject = placement::observed(self.volume, self.replicas, self.view, self.context);
+        placement::could_take_data(&subject, &witness.pool, self.context)
+    }
+
+    fn can_readmit(&self, replica: u64) -> bool {
+        dropped_replica(self.volume, replica, self.context).is_some()
+    }
+}
+
+pub(super) async fn execute(
     volumes: &Api<CStorVolume>,
     volume: &mut CStorVolume,
     view: &View,
     replicas: &[CStorVolumeReplica],
-    step: &Step,
+    action: &Action,
     context: &Context,
-) -> Result<Option<String>, Error> {
-    let result = match step {
-        Step::AddReplica => return add_replica(volumes, volume, view, replicas, context).await,
+) -> Result<(), Error> {
+    let step = match action {
+        Action::Add(role, pool) => return add_member(volumes, volume, replicas, pool, (*role, None), context).await,
+        Action::Readmit(id) => {
+            let Some(replica) = dropped_replica(volume, *id, context) else { return Ok(()) };
+            return Ok(api::create(&context.own(), &replica).await.map(drop)?);
+        }
+        Action::NoFreePool | Action::Wait => return Ok(()),
+        Action::Take(step) => step,
+    };
+    match step {
+        Step::AddReplica => Ok(()),
         Step::Join { replica } => join(volume, view, replicas, *replica, context).await,
         Step::ChangeVoters { voters } => change_voters(volume, view, voters, context).await,
         Step::RemoveLearner { replica } => {
@@ -54,40 +109,12 @@ pub(crate) async fn execute(
                 None => Ok(()),
             }
         }
-    };
-    result.map(|()| None)
-}
-
-async fn add_replica(
-    volumes: &Api<CStorVolume>,
-    volume: &mut CStorVolume,
-    view: &View,
-    replicas: &[CStorVolumeReplica],
-    context: &Context,
-) -> Result<Option<String>, Error> {
-    let subject = placement::observed(volume, replicas, view, context);
-    match placement::choose(&subject, 1, Purpose::Data, |_| true, context) {
-        Ok(chosen) => {
-            let Some(pool) = chosen.first() else { return Ok(None) };
-            add_member(volumes, volume, replicas, pool, (Role::Data, None), context).await?;
-        }
-        Err(shortage) => {
-            if let Some(replica) = dropped_replica(volume, view, context)
-                && api::create(&api::namespaced(&context.client, &context.options.namespace), &replica).await?
-            {
-                return Ok(None);
-            }
-            let can_hold_data = |witness: &Replica| placement::could_take_data(&subject, &witness.pool, context);
-            let Some(voters) = free_a_pool(view, can_hold_data) else { return Ok(Some(placement::explain(&shortage))) };
-            change_voters(volume, view, &voters, context).await?;
-        }
     }
-    Ok(None)
 }
 
-/// A new CStorVolumeReplica for a [`dropped_voter`]. Its pool's controller then cancels the deletion.
-fn dropped_replica(volume: &CStorVolume, view: &View, context: &Context) -> Option<CStorVolumeReplica> {
-    let (id, replica) = (volume_id(volume).ok()?, dropped_voter(view)?);
+/// A new CStorVolumeReplica for a voter whose object was dropped. Its pool's controller then cancels the deletion.
+fn dropped_replica(volume: &CStorVolume, replica: u64, context: &Context) -> Option<CStorVolumeReplica> {
+    let id = volume_id(volume).ok()?;
     let (name, status) = context.observations.replicas(id).into_iter().find(|(_, status)| status.replica == replica)?;
     // For a moment after a salvage, the observations may still show the old group.
     if Salvage::read(volume).ok()?.is_some_and(|salvage| generation(&status) < salvage.generation) {

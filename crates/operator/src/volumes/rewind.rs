@@ -3,6 +3,7 @@
 use ballast_api::control::{FreezeHistoryRequest, RewindWindowRequest};
 use ballast_api::k8s::config::{Config, ConfigError};
 use ballast_api::k8s::records::{SNAPSHOTS_ONLY, is_set};
+use ballast_api::k8s::undelete::KEPT;
 use ballast_api::k8s::{CStorVolume, labels};
 use ballast_api::rewind::{SHORTENED, STATUS_ANNOTATION, Window};
 use ballast_planner::view::View;
@@ -70,7 +71,8 @@ pub(super) async fn apply_freeze(
     }
     let name = volume.name_any();
     let holder = context.histories.find(|history| history.frozen_volume() == Some(&*name));
-    let frozen = holder.is_some() && !is_set(volume, SNAPSHOTS_ONLY);
+    // An undelete brings the frozen history back too.
+    let frozen = holder.is_some() && (!is_set(volume, SNAPSHOTS_ONLY) || volume.annotations().contains_key(KEPT));
     if frozen != is_frozen {
         let mut request = FreezeHistoryRequest::default();
         request.volume = volume_id(volume)?.to_bytes();

@@ -1,15 +1,18 @@
 //! Restarts a volume from one replica, on an administrator's request.
 //!
 //! ```text
-//! request -> report -> confirmation -> record the decision -> stop the target -> Salvage -> drop the other replicas
+//! request -> report -> confirmation -> record the decision -> stop the target -> Salvage -> drop the other objects
 //! ```
+//! The other replicas stay in their pools until an administrator discards them.
 //! A confirmation counts only for the report that precedes it. Every step after the record can be repeated.
 
-use ballast_api::control::{ReplicaStatus, SalvageRequest};
-use ballast_api::k8s::records::{Record as _, SALVAGE_CONFIRM, SALVAGE_FROM, Salvage, is_set};
+use ballast_api::control::SalvageRequest;
+use ballast_api::k8s::records::{
+    Record as _, SALVAGE_CONFIRM, SALVAGE_FROM, SALVAGE_REPORTED as REPORTED, Salvage, is_set,
+};
 use ballast_api::k8s::{CStorVolume, CStorVolumeReplica};
 use ballast_api::{ReplicaId, ReplicaRole};
-use ballast_planner::internal::salvage::{generation, majority_forbids};
+use ballast_planner::internal::salvage::{Refusal, assess};
 use ballast_planner::view::{Replica, State, View};
 use k8s_openapi::api::apps::v1::Deployment;
 use kube::{Api, ResourceExt as _};
@@ -22,9 +25,6 @@ use crate::api;
 use crate::context::Context;
 use crate::error::Error;
 use crate::ids::volume_id;
-
-/// Annotation with the [`subject`] of the report that a confirmation would answer.
-const REPORTED: &str = "openebs.io/salvage-reported";
 
 pub(super) fn is_requested(volume: &CStorVolume) -> Result<bool, Error> {
     Ok(volume.annotations().contains_key(SALVAGE_FROM) || Salvage::read(volume)?.is_some_and(|salvage| !salvage.done))
@@ -72,35 +72,35 @@ struct Request<'a> {
 impl Request<'_> {
     async fn decide(&self, last: Option<Salvage>) -> Result<String, Error> {
         let (from, replicas) = (&self.volume.annotations()[SALVAGE_FROM], &self.view.replicas);
-        // After a fork, a quorum may be the side that has lost writes.
-        let is_forked = replicas.iter().any(|replica| replica.role() == Some(ReplicaRole::Forked));
-        if !is_forked && let Some(group) = self.view.group.as_ref().filter(|group| group.has_quorum()) {
-            let mut reason =
-                String::from("the volume has a quorum and will be repaired automatically without data loss");
-            // A leader of version 0.1.0 does not report that it has lost its quorum during a change.
-            if group.changing {
-                reason += &format!("; if it stays Offline, restart pool {} and try again", group.pool);
-            }
-            return self.refuse(&reason, last).await;
-        }
         if replicas.iter().any(|replica| replica.state == State::NotAsked) {
             return Ok(String::from("waiting for the pools' status"));
         }
-        if self.has_running_majority().await? {
-            let reason = "a majority of the volume's members runs, and can continue without data loss; \
-                          if the volume stays Offline, check the network between its pools";
-            return self.refuse(reason, last).await;
-        }
-        let with_data = || replicas.iter().filter(|replica| !ReplicaId(replica.id).is_witness());
-        let Some(survivor) = with_data().find(|replica| replica.pool == *from && replica.here()) else {
-            return self.refuse(&format!("pool {from:?} runs no replica with this volume's data"), last).await;
+        let (context, id) = (self.context, volume_id(self.volume)?);
+        let survivor = replicas.iter().find(|replica| replica.pool == *from && replica.here());
+        let check = || {
+            let found = context.observations.replicas(id);
+            let own = survivor.and_then(|survivor| context.observations.replica(&survivor.pool, id));
+            let recorded = last.as_ref().map_or(0, |last| last.generation);
+            assess(&Vec::from_iter(found.iter().map(|(_, status)| status)), own.as_ref(), recorded)
+                .map(|next| (next, own))
         };
-        let positions: Vec<_> = with_data().map(position).collect();
+        if check().is_err_and(|refusal| refusal == Refusal::HasMajority) {
+            // An observation outlives its pool by some seconds, and a refusal withdraws the request.
+            for (pool, _) in context.observations.replicas(id) {
+                refresh_pool(context, &pool, &endpoint_of(context, &pool)?).await?;
+            }
+        }
+        let (generation, survivor, applied_index) = match (check(), survivor) {
+            (Ok((generation, Some(status))), Some(survivor)) => (generation, survivor, status.applied_index),
+            (Err(Refusal::HasMajority), _) => return self.refuse(&self.why_not_needed(), last).await,
+            _ => return self.refuse(&format!("pool {from:?} runs no replica with this volume's data"), last).await,
+        };
+        let positions: Vec<_> = replicas.iter().filter(|one| !ReplicaId(one.id).is_witness()).map(position).collect();
         let loss = format!(
-            "writes that {from} lacks will be lost, and the other replicas will be deleted ({})",
+            "writes that {from} lacks will be lost, and the other replicas will be kept until you discard them ({})",
             positions.join("; ")
         );
-        if !self.is_confirmed(&subject(survivor, replicas)).await? {
+        if !self.is_confirmed(&subject(survivor, applied_index, replicas)).await? {
             return Ok(format!("{loss}. To proceed, set the annotation {SALVAGE_CONFIRM}=true"));
         }
         if target::poll(self.volume, self.context)
@@ -109,38 +109,24 @@ impl Request<'_> {
         {
             return Ok(String::from("a node is still logged in; stop the pods that use the volume"));
         }
-        let id = volume_id(self.volume)?;
-        let reported = replicas.iter().filter_map(|replica| self.context.observations.replica(&replica.pool, id));
-        let newest = reported.map(|replica| generation(&replica)).chain(last.map(|last| last.generation)).max();
-        self.record(Some(Salvage {
-            survivor: survivor.id,
-            generation: newest.unwrap_or(0).saturating_add(1),
-            done: false,
-        }))
-        .await?;
+        self.record(Some(Salvage { survivor: survivor.id, generation, done: false })).await?;
         self.context.publish_event(self.volume, true, "Salvaging", &loss).await;
         Ok(loss)
     }
 
-    /// Whether so many members run that the volume lacks only a leader.
-    async fn has_running_majority(&self) -> Result<bool, Error> {
-        let (context, id) = (self.context, volume_id(self.volume)?);
-        let running = || self.view.replicas.iter().filter(|replica| replica.role().is_some());
-        let is_observed = || {
-            let observed = running().filter_map(|replica| context.observations.replica(&replica.pool, id));
-            // A replica that failed to start reports id 0.
-            let statuses: Vec<ReplicaStatus> = observed.filter(|status| status.replica != 0).collect();
-            let newest = statuses.iter().map(generation).max().unwrap_or(0);
-            majority_forbids(&statuses.iter().collect::<Vec<_>>(), newest)
-        };
-        if !is_observed() {
-            return Ok(false);
+    fn why_not_needed(&self) -> String {
+        let repaired = "the volume has a quorum and will be repaired automatically without data loss";
+        match self.view.group.as_ref().filter(|group| group.has_quorum()) {
+            // A leader of version 0.1.0 does not report that it has lost its quorum during a change.
+            Some(group) if group.changing => {
+                format!("{repaired}; if it stays Offline, restart pool {} and try again", group.pool)
+            }
+            Some(_) => repaired.to_owned(),
+            None => String::from(
+                "a majority of the volume's members runs, and can continue without data loss; if the volume stays \
+                 Offline, check the network between its pools",
+            ),
         }
-        // An observation outlives its pool by some seconds, and a refusal withdraws the request.
-        for replica in running() {
-            refresh_pool(context, &replica.pool, &endpoint_of(context, &replica.pool)?).await?;
-        }
-        Ok(is_observed())
     }
 
     /// Whether the administrator has confirmed a report on `subject`. If that report is new, this records it and
@@ -179,10 +165,11 @@ impl Request<'_> {
             }
             result => result?,
         }
+        // The new generation shows that the other replicas have to be kept.
+        refresh_pool(context, &survivor.pool, &endpoint).await?;
         for other in replicas.iter().filter(|other| other.name_any() != survivor.name) {
             removal::delete_replica(volume, other, replicas, context).await?;
         }
-        _ = refresh_pool(context, &survivor.pool, &endpoint).await;
         self.record(done).await?;
         let text = format!("restarting the volume from pool {}", survivor.pool);
         context.publish_event(volume, true, "Salvaged", &text).await;
@@ -209,11 +196,12 @@ impl Request<'_> {
     }
 }
 
-/// What a report is about: the replica that stays, and the members that run. Their log positions are left out,
-/// because those of a forked volume keep advancing.
-fn subject(survivor: &Replica, replicas: &[Replica]) -> String {
+/// What a report is about: the replica that stays, its content, and the members that run. The content of a forked
+/// volume is left out, because it keeps changing.
+fn subject(survivor: &Replica, applied_index: u64, replicas: &[Replica]) -> String {
     let running: Vec<_> = replicas.iter().filter(|replica| replica.here()).map(|replica| replica.id).collect();
-    json!({ "survivor": survivor.id, "running": running }).to_string()
+    let is_forked = replicas.iter().any(|replica| replica.role() == Some(ReplicaRole::Forked));
+    json!({ "survivor": survivor.id, "applied": (!is_forked).then_some(applied_index), "running": running }).to_string()
 }
 
 fn position(replica: &Replica) -> String {

@@ -1,4 +1,4 @@
-//! Derives the status of a CStorVolume and its CStorVolumeReplicas from a [`View`]. No I/O.
+//! Renders the [`Verdict`] on a volume as the status of its CStorVolume and its CStorVolumeReplicas. No I/O.
 //!
 //! A status is either current or Unknown. The last report of an unresponsive pool is never
 //! presented as current.
@@ -13,14 +13,18 @@ use ballast_api::k8s::records::ADOPT;
 use ballast_api::k8s::replica::{CStorVolumeReplicaStatus, RebuildProgress, ReplicaCapacity};
 use ballast_api::k8s::volume::{CStorVolumeStatus, ReplicaStatus};
 use ballast_api::k8s::{CStorVolume, Condition, labels};
-use ballast_api::{BLOCK_SIZE, Cause, ReplicaId, ReplicaRole, size};
+use ballast_api::{BLOCK_SIZE, Cause, ReplicaRole, control, size};
+use ballast_planner::internal::verdict::{self, Hold, Observed, Phase, Service, Stage, Verdict, judge};
 use ballast_planner::layout::Violation;
 use ballast_planner::step::Plan;
 use ballast_planner::view::{Group, Replica, State, Target, View};
 use kube::ResourceExt as _;
 
 use super::capacity::in_blocks;
-use super::usage::is_standby;
+use super::{hold, members};
+
+/// The type of the condition that names the replicas which a salvage has left behind.
+const KEPT_REPLICAS: &str = "KeptReplicas";
 
 /// The volume's new status. `formed` and `lastReplicaID` are copied from `old`; the controller
 /// writes them separately.
@@ -32,52 +36,57 @@ pub fn volume_status(
     now: &dyn Fn() -> String,
     minute: &dyn Fn() -> String,
 ) -> CStorVolumeStatus {
-    let wanted = usize::try_from(volume.spec.replication_factor).unwrap_or(0);
-    let healthy = healthy_replicas(view).filter(|replica| !replica.is_witness()).count();
-    let redundancy = redundancy(volume, view);
-    let voters = redundancy.voters - witnesses(view);
-    let wanted = wanted.max(voters);
-    let unknown = view.replicas.iter().filter(|replica| matches!(replica.state, State::NotAsked)).count();
-    let (phase, outage, message) = if !old.formed {
-        ("Init", None, plan.waiting.clone().unwrap_or_default())
-    } else {
-        match (&view.group, target_outage(volume, old, &view.target)) {
-            // The target cannot serve without a quorum, so it is not the cause. A standby has no target.
-            (Some(group), outage)
-                if !group.has_quorum() && (matches!(outage, Some(("Offline", _))) || is_standby(volume)) =>
-            {
-                let message = format!("no quorum: {healthy} of {voters} replicas are healthy; restore their pools");
-                ("Offline", Some(Cause::NoQuorum), message)
-            }
-            (Some(_), Some((phase, message))) => (phase, Some(Cause::TargetNotServing), message),
-            (Some(_), None) if redundancy.is_healthy() => {
-                let notes: Vec<&str> = plan.waiting.as_deref().into_iter().chain(redundancy.warning()).collect();
-                ("Healthy", None, notes.join("; "))
-            }
-            (Some(_), None) => {
-                let repair = plan.waiting.clone().unwrap_or_else(|| String::from("automatic repair is in progress"));
-                ("Degraded", None, format!("{healthy} of {wanted} replicas are healthy: {repair}"))
-            }
-            // A new group elects its first leader after `formed` is recorded.
-            (None, _) if is_new(volume, old) => ("Init", None, plan.waiting.clone().unwrap_or_default()),
-            (None, _) if unknown > 0 => ("Unknown", None, String::from("waiting for the pools' status")),
-            (None, _) => {
-                let message = plan.waiting.clone().unwrap_or_else(|| String::from("the volume has no leader"));
-                ("Offline", Some(Cause::NoLeader), message)
-            }
+    let verdict = verdict_on(volume, old, view, &[], hold::recorded(volume));
+    render(volume, old, view, (&verdict, plan.waiting.as_slice()), now, minute)
+}
+
+/// Presents a volume to [`judge`].
+pub(super) fn verdict_on(
+    volume: &CStorVolume,
+    old: &CStorVolumeStatus,
+    view: &View,
+    found: &[(String, control::ReplicaStatus)],
+    hold: Option<Hold>,
+) -> Verdict {
+    let stage = match old.phase.as_str() {
+        _ if !old.formed => Stage::Forming,
+        // An adopted volume has data from before its object.
+        "" | "Init" if old.epoch == 0 && !volume.annotations().contains_key(ADOPT) => Stage::New,
+        "" | "Init" => Stage::Starting,
+        _ => Stage::Running,
+    };
+    let target = match &view.target {
+        Target::Serves => verdict::Target::Serving,
+        // One late response does not end a volume's service, but neither does it begin it.
+        Target::Late(_) if ["Healthy", "Degraded"].contains(&old.phase.as_str()) => verdict::Target::Serving,
+        Target::Late(reason) | Target::Away(reason) => {
+            let (namespace, name) = (volume.namespace().unwrap_or_default(), volume.name_any());
+            // A pod that was refused does not exist; its ReplicaSet has the events.
+            let pods = format!("replicasets,pods -l {}={name}", labels::PERSISTENT_VOLUME);
+            let see = format!("See `kubectl -n {namespace} describe {pods}`");
+            verdict::Target::Down(format!("the target is not serving: {reason}. {see}"))
         }
     };
-    // A full pool does not change the phase, because it must be able to restart with a higher threshold.
-    let (read_only, message) = match (phase, view.full.is_empty()) {
-        ("Healthy" | "Degraded", false) => {
-            let warning = findings::writes_refused(&view.full);
-            let condition = problem(READ_ONLY, Cause::PoolFull, &warning);
-            (condition, if message.is_empty() { warning } else { format!("{warning}; {message}") })
-        }
-        ("Healthy" | "Degraded", true) => (Condition::new(READ_ONLY, "False", "Writable", ""), message),
-        _ => (Condition::new(READ_ONLY, "Unknown", phase, ""), message),
+    judge(&Observed { view, found, wanted: members::wanted(volume), stage, target, hold })
+}
+
+/// The status for a verdict, and for the controller's own notes.
+pub(super) fn render(
+    volume: &CStorVolume,
+    old: &CStorVolumeStatus,
+    view: &View,
+    (verdict, notes): (&Verdict, &[String]),
+    now: &dyn Fn() -> String,
+    minute: &dyn Fn() -> String,
+) -> CStorVolumeStatus {
+    let phase = match verdict.phase() {
+        Phase::Init => "Init",
+        Phase::Healthy => "Healthy",
+        Phase::Degraded => "Degraded",
+        Phase::Offline => "Offline",
+        Phase::Unknown => "Unknown",
     };
-    let group = view.group.as_ref();
+    let (message, group) = (verdict.message(notes), view.group.as_ref());
     let replica_statuses = view.replicas.iter().filter(|replica| !replica.is_witness()).map(|replica| ReplicaStatus {
         replica_id: replica.id.to_string(),
         mode: mode(replica, group).phase.to_owned(),
@@ -87,69 +96,47 @@ pub fn volume_status(
         },
         quorum: String::from(if group.is_some_and(|group| group.is_voter(replica.id)) { "1" } else { "0" }),
     });
-    let changed = phase != old.phase;
-    let redundant = match &view.group {
-        Some(_) if redundancy.is_healthy() => {
-            Condition::new("Redundant", "True", "AllReplicasHealthy", redundancy.warning().unwrap_or_default())
-        }
-        Some(_) if healthy >= wanted => {
-            Condition::new("Redundant", "False", Cause::WitnessMissing.as_str(), "the witness is unavailable or behind")
-        }
-        Some(_) => {
-            let message = format!("{healthy} of {wanted} replicas are healthy");
-            Condition::new("Redundant", "False", Cause::ReplicasMissing.as_str(), message)
-        }
-        None => Condition::new(
-            "Redundant",
-            "Unknown",
-            Cause::NoLeader.as_str(),
-            "replica health is unknown because the volume has no leader",
-        ),
-    };
-    let conditions = [Condition::ready(phase, &["Healthy", "Degraded"], &message), redundant, read_only];
-    let conditions = conditions.into_iter().chain(outage.map(|cause| problem(UNAVAILABLE, cause, &message)));
+    let conditions = conditions(verdict, phase, &message).into_iter();
     CStorVolumeStatus {
         conditions: conditions.map(|condition| condition.keep_time(&old.conditions, now)).collect(),
         phase: phase.to_owned(),
-        capacity: capacity(volume, view.group.as_ref(), old),
+        capacity: capacity(volume, group, old),
         leader: group.map(|group| group.pool.clone()),
         epoch: group.map_or(old.epoch, |group| i64::try_from(group.epoch).unwrap_or(i64::MAX)),
         replica_statuses: replica_statuses.collect(),
         message,
-        last_transition_time: if changed { Some(now()) } else { old.last_transition_time.clone() },
+        last_transition_time: if phase == old.phase { old.last_transition_time.clone() } else { Some(now()) },
         last_update_time: if group.is_some() { Some(minute()) } else { old.last_update_time.clone() },
         ..old.clone()
     }
 }
 
-/// Whether no target has opened the volume yet. An adopted volume has data from before its object.
-fn is_new(volume: &CStorVolume, old: &CStorVolumeStatus) -> bool {
-    is_starting(old) && old.epoch == 0 && !volume.annotations().contains_key(ADOPT)
-}
-
-fn is_starting(old: &CStorVolumeStatus) -> bool {
-    ["", "Init"].contains(&old.phase.as_str())
-}
-
-/// Whether every member of the volume is healthy, whatever its target does.
-pub(crate) fn is_redundant(volume: &CStorVolume, view: &View) -> bool {
-    view.group.is_some() && redundancy(volume, view).is_healthy()
-}
-
-fn redundancy(volume: &CStorVolume, view: &View) -> Redundancy {
-    Redundancy {
-        wanted: usize::try_from(volume.spec.replication_factor).unwrap_or(0) + witnesses(view),
-        voters: view.group.iter().flat_map(Group::voters).count(),
-        current: healthy_replicas(view).count(),
+fn conditions(verdict: &Verdict, phase: &str, message: &str) -> Vec<Condition> {
+    let redundant = match (&verdict.shortage, verdict.redundancy.map(Redundancy::warning)) {
+        (Some((cause, text)), _) => Condition::new("Redundant", "False", cause.as_str(), text),
+        (None, Some(warning)) => Condition::new("Redundant", "True", "AllReplicasHealthy", warning.unwrap_or_default()),
+        (None, None) => {
+            let text = "replica health is unknown because the volume has no leader";
+            Condition::new("Redundant", "Unknown", Cause::NoLeader.as_str(), text)
+        }
+    };
+    let read_only = match (&verdict.refusal, verdict.service) {
+        (Some(refusal), _) => problem(READ_ONLY, Cause::PoolFull, refusal),
+        (None, Service::Available) => Condition::new(READ_ONLY, "False", "Writable", ""),
+        (None, _) => Condition::new(READ_ONLY, "Unknown", phase, ""),
+    };
+    let mut all = vec![Condition::ready(phase, &["Healthy", "Degraded"], message), redundant, read_only];
+    if let Service::Unavailable(cause) = verdict.service {
+        all.push(problem(UNAVAILABLE, cause, message));
     }
-}
-
-fn healthy_replicas(view: &View) -> impl Iterator<Item = &Replica> {
-    view.replicas.iter().filter(|replica| mode(replica, view.group.as_ref()).phase == "Healthy")
-}
-
-fn witnesses(view: &View) -> usize {
-    view.group.iter().flat_map(Group::voters).filter(|member| ReplicaId(member.replica).is_witness()).count()
+    all.extend(verdict.kept.as_ref().map(|text| problem(KEPT_REPLICAS, Cause::ReplicaKept, text)));
+    let (slow, damage): (Vec<Finding>, _) = verdict.findings.iter().cloned().partition(|one| one.cause().is_slowness());
+    for (type_, findings) in [(DAMAGED, damage), (SLOW, slow)] {
+        all.extend(
+            findings.first().map(|first| problem(type_, first.cause(), findings::append(String::new(), &findings))),
+        );
+    }
+    all
 }
 
 /// Adds the reason why the target's pod does not run to the conditions of the `new` status.
@@ -174,47 +161,6 @@ pub(crate) fn add_violation(
     let text = format!("a {kind} placement rule is not met: pool {} {}", violation.pool, violation.obstacle);
     new.conditions.push(problem(MISPLACED, cause, &text).keep_time(&old.conditions, now));
     new.message = if new.message.is_empty() { text } else { format!("{}; {text}", new.message) };
-}
-
-/// Adds `findings` to the message and the conditions of the `new` status. A loss makes it Degraded.
-pub(crate) fn add_findings(
-    new: &mut CStorVolumeStatus,
-    old: &CStorVolumeStatus,
-    findings: &[Finding],
-    now: &dyn Fn() -> String,
-) {
-    new.message = findings::append(std::mem::take(&mut new.message), findings);
-    if new.phase == "Healthy" && findings.iter().any(Finding::is_loss) {
-        new.phase = String::from("Degraded");
-        new.last_transition_time = if old.phase == new.phase { old.last_transition_time.clone() } else { Some(now()) };
-        let ready = Condition::ready(&new.phase, &["Degraded"], &new.message).keep_time(&old.conditions, now);
-        if let Some(condition) = new.conditions.iter_mut().find(|condition| condition.type_ == ready.type_) {
-            *condition = ready;
-        }
-    }
-    let (slow, damage): (Vec<_>, Vec<_>) = findings.iter().cloned().partition(|finding| finding.cause().is_slowness());
-    for (type_, findings) in [(DAMAGED, damage), (SLOW, slow)] {
-        if let Some(first) = findings.first() {
-            let condition = problem(type_, first.cause(), findings::append(String::new(), &findings));
-            new.conditions.push(condition.keep_time(&old.conditions, now));
-        }
-    }
-}
-
-/// The phase and message of a formed volume whose target is not serving; `None` if there is no
-/// outage to report.
-fn target_outage(volume: &CStorVolume, old: &CStorVolumeStatus, target: &Target) -> Option<(&'static str, String)> {
-    let (phase, reason) = match target {
-        Target::Serves => return None,
-        // The target has never served, so it is still starting.
-        Target::Late(reason) | Target::Away(reason) if is_starting(old) => ("Init", reason),
-        Target::Late(_) => return None,
-        Target::Away(reason) => ("Offline", reason),
-    };
-    let (namespace, name) = (volume.namespace().unwrap_or_default(), volume.name_any());
-    // A pod that was refused does not exist; its ReplicaSet has the events.
-    let command = format!("kubectl -n {namespace} describe replicasets,pods -l {}={name}", labels::PERSISTENT_VOLUME);
-    Some((phase, format!("the target is not serving: {reason}. See `{command}`")))
 }
 
 /// The volume's current size, in the user's notation where possible.
@@ -395,6 +341,48 @@ mod tests {
         volume_status(&CStorVolume::new("v", spec), &old, view, &Plan::default(), &time, &time)
     }
 
+    #[tokio::test(start_paused = true)]
+    async fn every_situation_has_the_verdict_of_both_modes() {
+        use ballast_test_support::situations::{self, VOLUME, pool_id};
+
+        let volume = CStorVolume::new("v", CStorVolumeSpec { replication_factor: 3, ..CStorVolumeSpec::default() });
+        let old = status(&view(), true);
+        for situation in situations::all() {
+            let pools = crate::observe::Observations::default();
+            (1..=3).for_each(|number| pools.record_failure(&format!("pool-{number}"), String::new()));
+            tokio::time::advance(crate::observe::STALE).await;
+            let observe = |(number, status): (u8, &Option<control::PoolStatus>)| {
+                let pool = ballast_api::k8s::CStorPool::new(&format!("pool-{number}"), Default::default());
+                match status.clone() {
+                    Some(status) => {
+                        pools.record_response(&pool.name_any(), pool_id(number), status, tokio::time::Instant::now())
+                    }
+                    None => pools.record_failure(&pool.name_any(), String::new()),
+                }
+                super::super::objects::replica(&volume, (&pool, pool_id(number)), number.into(), true)
+            };
+            let replicas = Vec::from_iter((1..).zip(&situation.pools).map(observe));
+            let mut view = super::super::view::view(VOLUME, true, &replicas, &pools, &|_| true);
+            view.target = if situation.is_served { Target::Serves } else { Target::Away(String::new()) };
+            let hold = situation.hold.map(|cause| Hold { cause, text: String::from("held") });
+            let verdict = verdict_on(&volume, &old, &view, &pools.replicas(VOLUME), hold);
+            let CStorVolumeStatus { phase, message, .. } =
+                render(&volume, &old, &view, (&verdict, &[]), &String::new, &String::new);
+            assert_eq!(phase, situation.phase, "{}: {message}", situation.name);
+            assert!(message.contains(situation.message), "{}: {message}", situation.name);
+            let pool =
+                situation.pools[2].clone().map(|status| crate::pools::status::ObservedState::Answers(status.into()));
+            let pool =
+                pool.map(|state| crate::pools::status::status(&Default::default(), &state, &String::new, &String::new));
+            assert_eq!(
+                pool.is_some_and(|pool| pool.phase == "Degraded"),
+                situation.is_pool_degraded,
+                "{}",
+                situation.name
+            );
+        }
+    }
+
     #[test]
     fn a_volume_without_a_leader_is_offline_unless_it_has_never_been_served() {
         let view = View { group: None, ..view() };
@@ -410,16 +398,18 @@ mod tests {
     }
 
     #[test]
-    fn a_standby_without_a_quorum_is_offline() {
+    fn a_standby_is_offline_and_says_whether_it_has_a_quorum() {
         let (mut view, mut volume) = (view(), CStorVolume::new("v", Default::default()));
         volume.annotations_mut().insert(ballast_api::k8s::backup::RESTORING.into(), "uid".into());
         volume.labels_mut().insert(ballast_api::k8s::standby::STANDBY.into(), "db".into());
         let old = status(&view, true);
-        let phase =
-            |view: &View| volume_status(&volume, &old, view, &Plan::default(), &String::new, &String::new).phase;
-        for (lost, expected) in [(2, "Degraded"), (1, "Offline")] {
+        for (lost, cause) in [(2, Cause::Standby), (1, Cause::NoQuorum)] {
             view.group.as_mut().unwrap().members[lost].in_contact = Some(false);
-            assert_eq!(phase(&view), expected);
+            let new = volume_status(&volume, &old, &view, &Plan::default(), &String::new, &String::new);
+            assert_eq!(
+                (&*new.phase, Vec::from_iter(causes(&new.conditions))),
+                ("Offline", vec![Cause::ReplicasMissing, cause])
+            );
         }
     }
 
@@ -432,7 +422,7 @@ mod tests {
         assert_eq!(status(&view, false).phase, "Init");
         view.full = vec![String::from("p-2")];
         let full = status(&view, true);
-        assert_eq!((&*full.phase, &*full.message), ("Healthy", "new writes are refused: no free space in p-2"));
+        assert_eq!((&*full.phase, &*full.message), ("Degraded", "new writes are refused: no free space in p-2"));
         view.full.clear();
         view.replicas[2].state = State::Silent { since: Duration::from_secs(25), error: String::from("refused") };
         view.group.as_mut().unwrap().members[2].in_contact = Some(false);
@@ -492,8 +482,10 @@ mod tests {
     fn findings_become_conditions_and_extend_the_message() {
         let old = status(&view(), true);
         let slow = Finding::Slow { pool: String::from("p2"), cause: ballast_api::control::Slowness::Reads };
-        let mut new = old.clone();
-        add_findings(&mut new, &old, &[Finding::MoreLost(2), slow], &String::new);
+        let volume = CStorVolume::new("v", CStorVolumeSpec { replication_factor: 3, ..CStorVolumeSpec::default() });
+        let mut verdict = verdict_on(&volume, &old, &view(), &[], None);
+        verdict.findings = vec![Finding::MoreLost(2), slow];
+        let new = render(&volume, &old, &view(), (&verdict, &[]), &String::new, &String::new);
         assert_eq!(Vec::from_iter(causes(&new.conditions)), [Cause::BlocksLost, Cause::SlowReads]);
         assert_eq!(new.message, "2 more ranges are lost; p2 is slow to read");
         assert_eq!((old.phase.as_str(), new.phase.as_str()), ("Healthy", "Degraded"));

@@ -1,12 +1,12 @@
 //! Reconciles a volume's target: applies its ConfigMap and Deployment, and sends it changes to the
 //! volume table.
 
-use ballast_api::control::{Peer, TargetStatus, TargetVolume, VolumeTable};
+use ballast_api::control::{MemberStatus, Peer, TargetStatus, TargetVolume, VolumeTable};
 use ballast_api::k8s::backup::RESTORING;
 use ballast_api::k8s::config::{Config, VolumeSettings};
 use ballast_api::k8s::records::{Placement, REQUIRE_ATTACHMENT, Record as _, SNAPSHOTS_ONLY, is_set};
 use ballast_api::k8s::{CStorVolume, frontend, labels};
-use ballast_api::{Cause, IoLimits};
+use ballast_api::{Cause, IoLimits, PoolId, ReplicaId};
 use ballast_planner::view::{Target, View};
 use k8s_openapi::api::apps::v1::Deployment;
 use k8s_openapi::api::core::v1::{ConfigMap, PodAffinity};
@@ -76,7 +76,7 @@ pub(crate) async fn ensure(
         }
         None => current.as_deref().and_then(stored_settings).unwrap_or_default(),
     };
-    let table = table(volume, view, read_only, context)?;
+    let table = table(volume, view, read_only, current.as_deref().and_then(stored_peers).unwrap_or_default(), context)?;
     let wanted = objects::config_map(&context.options, volume, &table_json(&table, limits)?);
     let changed = current.as_deref().is_some_and(|current| api::differs(&wanted, current));
     let mut rejection = None;
@@ -282,19 +282,43 @@ fn serving(
     }
 }
 
-/// Builds the volume table that the target should serve.
-fn table(volume: &CStorVolume, view: &View, read_only: bool, context: &Context) -> Result<VolumeTable, Error> {
+/// The pools in the target's current ConfigMap.
+fn stored_peers(map: &ConfigMap) -> Option<Vec<Peer>> {
+    let file: Value = serde_json::from_str(map.data.as_ref()?.get(objects::VOLUMES_FILE)?).ok()?;
+    let peer = |one: &Value| {
+        let pool = one["pool"].as_str()?.parse::<PoolId>().ok()?.to_bytes();
+        Some(Peer { pool, endpoint: one["endpoint"].as_str()?.to_owned() })
+    };
+    file["volumes"][0]["replicas"].as_array()?.iter().map(peer).collect()
+}
+
+/// Builds the volume table that the target should serve. A pool may run on after the loss of its CStorPool or of a
+/// CStorVolumeReplica, so the `stored` pools stay until a leader shows that they hold no member.
+fn table(
+    volume: &CStorVolume,
+    view: &View,
+    read_only: bool,
+    mut stored: Vec<Peer>,
+    context: &Context,
+) -> Result<VolumeTable, Error> {
     let id = volume_id(volume)?;
-    let replicas = view.replicas.iter().filter(|replica| !replica.is_witness()).filter_map(|replica| {
+    let recorded = view.replicas.iter().filter(|replica| !replica.is_witness()).filter_map(|replica| {
         let endpoint = context.pool(&replica.pool)?.status.as_ref()?.endpoint.clone()?;
         Some(Peer { pool: replica.pool_id?.to_bytes(), endpoint })
     });
+    let mut replicas: Vec<Peer> = recorded.collect();
+    stored.retain(|old| {
+        let holds_data = |member: &MemberStatus| member.pool == old.pool && !ReplicaId(member.replica).is_witness();
+        replicas.iter().all(|new| new.pool != old.pool)
+            && view.group.as_ref().is_none_or(|group| group.members.iter().any(holds_data))
+    });
+    replicas.extend(stored);
     let target = TargetVolume {
         volume: id.to_bytes(),
         name: volume.name_any(),
         iqn: frontend::current_name(volume),
         blocks: blocks(volume)?,
-        replicas: replicas.collect(),
+        replicas,
         read_only,
         closed: false,
     };

@@ -1,5 +1,7 @@
 //! Whether an application uses a volume, and which pools it cannot do without.
 
+use std::collections::BTreeMap;
+
 use ballast_api::k8s::attachments::{Published, REVOKING};
 use ballast_api::k8s::backup::RESTORING;
 use ballast_api::k8s::records::{REQUIRE_ATTACHMENT, Record as _, is_set};
@@ -11,7 +13,7 @@ use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use kube::api::ListParams;
 use kube::{Api, ResourceExt as _};
-use serde_json::json;
+use serde_json::{Value, json};
 
 use crate::context::Context;
 use crate::error::Error;
@@ -21,6 +23,8 @@ use crate::{api, attachments};
 const TOLERANT_VOTERS: usize = 3;
 /// A dead node never reports its unmount.
 const UNMOUNT_WAIT: SignedDuration = SignedDuration::from_mins(2);
+/// The CSI controller's record of VolumeSnapshots.
+const SNAPSHOTS: &str = "openebs.io/snapshots";
 /// The label with which the backup controllers name a Job's volume.
 const JOB_VOLUME: &str = "openebs.io/backup-volume";
 
@@ -49,6 +53,20 @@ pub(super) fn awaits_unmount(volume: &CStorVolume, context: &Context) -> bool {
 /// Whether the volume follows backups. The label outlasts the promotion.
 pub(super) fn is_standby(volume: &CStorVolume) -> bool {
     volume.annotations().contains_key(RESTORING) && volume.labels().contains_key(STANDBY)
+}
+
+/// The namespace and name of the volume's PVC. The annotations name only the one that it was created for.
+pub(super) fn claim_of(volume: &CStorVolume, context: &Context) -> Option<(String, String)> {
+    let persistent = context.persistent_volumes_for(&volume.name_any());
+    let bound = persistent.iter().find_map(|persistent| persistent.spec.as_ref()?.claim_ref.clone());
+    let noted = |key| volume.annotations().get(key).cloned();
+    let noted = || noted(labels::PVC_NAMESPACE).zip(noted(labels::PERSISTENT_VOLUME_CLAIM));
+    bound.and_then(|claim| claim.namespace.zip(claim.name)).or_else(noted)
+}
+
+/// The CSI controller's records of the volume's snapshots, by name. `None` if they are malformed.
+pub(super) fn snapshots(volume: &CStorVolume) -> Option<BTreeMap<String, Value>> {
+    volume.annotations().get(SNAPSHOTS).map_or(Some(BTreeMap::new()), |text| serde_json::from_str(text).ok())
 }
 
 /// Whether a backup or restore is in progress. Its Job knows only the pools that it started with, so

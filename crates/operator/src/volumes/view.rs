@@ -3,8 +3,7 @@
 use ballast_api::control::ReplicaStatus;
 use ballast_api::k8s::CStorVolumeReplica;
 use ballast_api::{PoolId, VolumeId};
-use ballast_planner::internal::salvage::generation;
-use ballast_planner::view::is_led_by;
+use ballast_planner::internal::lineage;
 use kube::ResourceExt as _;
 
 pub use crate::compat::view::*;
@@ -21,7 +20,6 @@ pub fn view(
     exists: &dyn Fn(&str) -> bool,
 ) -> View {
     let mut view = View::default();
-    let mut best: Option<(u64, Group)> = None;
     let mut running = Vec::new();
     for object in replicas {
         let pool = pool_of(object);
@@ -35,13 +33,10 @@ pub fn view(
             (Some(observation), Some(expected)) if observation.id != expected => State::PoolReplaced,
             (Some(_), _) => match pools.replica(&pool, id) {
                 Some(status) => {
-                    if status.is_leader() && best.as_ref().is_none_or(|(term, _)| *term < status.term) {
-                        best = Some((status.term, Group::led_by(&status, pool.clone())));
-                    }
                     // A replica that failed to start reports id 0.
                     if status.replica == 0 || object.spec.replicaid == status.replica.to_string() {
                         let state = State::from(&status);
-                        running.push(status);
+                        running.push((pool.clone(), status));
                         state
                     } else {
                         State::Absent // the pool holds a different replica of this volume
@@ -66,17 +61,15 @@ pub fn view(
         });
     }
     view.replicas.sort_by_key(|replica| replica.id);
-    let leaders = best.into_iter().chain(dropped_leader(id, &view, &running, pools));
-    view.group = leaders.max_by_key(|(term, _)| *term).map(|(_, group)| group);
+    let is_recorded = |status: &ReplicaStatus| view.replicas.iter().any(|replica| replica.id == status.replica);
+    let lead = |found: &[(String, ReplicaStatus)]| {
+        let leader = lineage::leader(found.iter().map(|(pool, status)| (pool, status)), is_recorded);
+        leader.map(|(pool, leader)| Group::led_by(leader, pool.clone()))
+    };
+    // The leader's object may have been dropped. Looking into all pools costs more, so it is done only then.
+    let follows_another = |(_, status): &(String, ReplicaStatus)| {
+        status.leader != 0 && view.replicas.iter().all(|replica| replica.id != status.leader)
+    };
+    view.group = if running.iter().any(follows_another) { lead(&pools.replicas(id)) } else { lead(&running) };
     view
-}
-
-/// The term and the group of a leader that has no CStorVolumeReplica, and that one of the `running` replicas follows.
-fn dropped_leader(id: VolumeId, view: &View, running: &[ReplicaStatus], pools: &Observations) -> Option<(u64, Group)> {
-    let newest = running.iter().map(generation).max()?;
-    let is_dropped = |leader: u64| leader != 0 && view.replicas.iter().all(|replica| replica.id != leader);
-    let followers = running.iter().filter(|status| generation(status) == newest && is_dropped(status.leader));
-    let follower = followers.max_by_key(|status| status.term)?;
-    let (pool, leader) = pools.replicas(id).into_iter().find(|(_, status)| is_led_by(follower, status))?;
-    Some((leader.term, Group::led_by(&leader, pool)))
 }

@@ -11,34 +11,32 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use ballast_api::findings::{self, Finding};
+use ballast_api::Cause;
+use ballast_api::control::ReplicaStatus;
 use ballast_api::k8s::attachments::REVOKING;
-use ballast_api::k8s::backup::RESTORING;
 use ballast_api::k8s::config::{Config, VolumeSettings};
 use ballast_api::k8s::records::{SNAPSHOTS_ONLY, is_set};
 use ballast_api::k8s::replica::PROGRESS;
 use ballast_api::k8s::volume::CStorVolumeStatus;
-use ballast_api::k8s::{CStorVolume, CStorVolumeReplica, Condition, labels};
-use ballast_api::{Cause, ReplicaRole};
+use ballast_api::k8s::{CStorPool, CStorVolume, CStorVolumeReplica, Condition, labels};
 use ballast_kubeutil::finalizer;
+use ballast_planner::internal::verdict::{self, Hold, Verdict};
 use ballast_planner::step::Plan;
 use ballast_planner::view::{Group, Target, View};
-use k8s_openapi::api::apps::v1::Deployment;
 use k8s_openapi::api::core::v1::Service;
 use kube::{Api, ResourceExt as _};
 use serde_json::json;
 
 use super::members::{Members, cached_replicas, list_replicas};
-use super::status::{
-    add_findings, add_target_obstacle, add_violation, is_redundant, replica_progress, replica_statuses, volume_status,
-};
-use super::{follow, form, idle, kept, locality, nvme, objects, removal, rewind, salvage, share, target, usage};
+use super::status::{add_target_obstacle, add_violation, render, replica_progress, replica_statuses, verdict_on};
+use super::{deletion, follow, form, hold, idle, kept, locality, nvme, objects, rewind, salvage, share, target, usage};
 use crate::api;
 use crate::clock;
 use crate::context::{Context, POLL};
 use crate::error::Error;
 use crate::ids::volume_id;
 use crate::layout::rules_of;
+use crate::pending_deletion::pending_deletions;
 
 /// The requeue delay after a repair step, and while the volume is being created.
 const PROGRESS_REQUEUE_DELAY: Duration = Duration::from_secs(1);
@@ -54,7 +52,8 @@ pub(super) enum Next {
 pub(super) async fn reconcile(volume: Arc<CStorVolume>, context: Arc<Context>) -> Result<Next, Error> {
     let volumes: Api<CStorVolume> = api::namespaced(&context.client, &context.options.namespace);
     if volume.metadata.deletion_timestamp.is_some() {
-        return delete(&volumes, &volume, &context).await;
+        let is_finalized = deletion::finalize(&volumes, &volume, &context).await?;
+        return Ok(if is_finalized { Next::Never } else { Next::After(PROGRESS_REQUEUE_DELAY) });
     }
     finalizer::add(&volumes, &*volume, labels::VOLUME_FINALIZER).await?;
     let mut volume = CStorVolume::clone(&volume);
@@ -144,50 +143,48 @@ pub(super) async fn reconcile(volume: Arc<CStorVolume>, context: Arc<Context>) -
         next = members.advance(&volumes, &mut volume, next, in_use, &context).await?;
     }
     needs_poll |= next != Plan::default() || rejection.is_some();
-    if let Some(note) = rejection {
-        context.publish_event(&volume, true, "Refused", &note).await;
+    if let Some(note) = &rejection {
+        context.publish_event(&volume, true, "Refused", note).await;
         if let Target::Late(reason) | Target::Away(reason) = &mut members.view.target {
-            reason.clone_from(&note);
+            reason.clone_from(note);
         }
-        _ = next.waiting.get_or_insert(note);
     }
-    if let Some(problem) = settings_error {
-        _ = next
-            .waiting
-            .get_or_insert(format!("the new target settings are invalid, so the current ones are kept: {problem}"));
-    }
-    if let Err(problem) = rules_of(&volume) {
-        _ = next.waiting.get_or_insert(format!("the placement rules are invalid, so none apply: {problem}"));
-    }
-    if is_set(&volume, SNAPSHOTS_ONLY) {
-        _ = next.waiting.get_or_insert(kept::note(&volume));
-    }
-    if usage::is_standby(&volume) {
-        _ = next.waiting.get_or_insert(String::from("not served until its VolumeStandby is promoted"));
-    } else if volume.annotations().contains_key(RESTORING) {
-        _ = next.waiting.get_or_insert(String::from("not served until its VolumeRestore has completed"));
-    }
-    if let Some(revert) = volume.annotations().get(labels::REVERTING) {
-        _ = next.waiting.get_or_insert(format!("not served until VolumeRevert {revert} or a later one has completed"));
-    }
-    // The NFS server and the window are no reason to delay a move or to stop reporting the volume's state.
-    let is_settled = formed && next == Plan::default();
+    let mut notes = Vec::from_iter(next.waiting.clone());
+    notes.extend(rejection.filter(|_| !matches!(members.view.target, Target::Away(_))));
+    notes.extend(
+        settings_error
+            .map(|problem| format!("the new target settings are invalid, so the current ones are kept: {problem}")),
+    );
+    notes.extend(
+        rules_of(&volume).err().map(|problem| format!("the placement rules are invalid, so none apply: {problem}")),
+    );
+    notes.extend(is_set(&volume, SNAPSHOTS_ONLY).then(|| kept::note(&volume)));
+    let hold = hold::current(&volume, &context).await;
+    // Nothing wakes the volume when its restore or revert fails.
+    needs_poll |= hold.as_ref().is_some_and(|hold| matches!(hold.cause, Cause::Restoring | Cause::Reverting));
+    // The notes below are no reason to delay a move.
+    let is_settled = formed && next.step.is_none() && notes.is_empty() && hold.is_none();
     let share = share::reconcile(&volumes, &volume, &context).await;
     needs_poll |= !matches!(share, Ok(None)) || share::is_starting(&volume);
-    if let Some(note) = share.unwrap_or_else(|error| Some(format!("cannot update its NFS server: {error}"))) {
-        _ = next.waiting.get_or_insert(note);
-    }
+    // No pod can use a shared volume without its NFS server.
+    let blocked = share.unwrap_or_else(|error| {
+        notes.push(format!("cannot update its NFS server: {error}"));
+        None
+    });
+    let hold = hold.or(blocked.map(|text| Hold { cause: Cause::TargetNotServing, text }));
     let rewind = rewind::reconcile(&volumes, &volume, &members.view, &context).await;
     needs_poll |= rewind.is_err();
-    if let Some(note) = rewind.unwrap_or_else(|error| Some(format!("cannot update the rewind window: {error}"))) {
-        _ = next.waiting.get_or_insert(note);
+    notes.extend(rewind.unwrap_or_else(|error| Some(format!("cannot update the rewind window: {error}"))));
+    notes.extend(nvme::note(&volume));
+    let current = volume.status.clone().unwrap_or_default();
+    let verdict = verdict_on(&volume, &current, &members.view, &found(&volume, &members.view, &context)?, hold);
+    if verdict.shortage.is_some() && next.step.is_some() && next.waiting.is_none() {
+        notes.insert(0, String::from("automatic repair is in progress"));
     }
-    if let Some(note) = nvme::note(&volume) {
-        _ = next.waiting.get_or_insert(note);
-    }
-    let is_redundant = formed && is_redundant(&volume, &members.view);
+    needs_poll |= verdict.kept.is_some();
+    let is_redundant = formed && verdict.redundancy.is_some() && verdict.shortage.is_none();
     context.exposure.record(&volume.name_any(), is_redundant, members.needed_pools(in_use));
-    update_status(&volumes, &volume, &old, &members, (&next, obstacle, local), &context).await?;
+    update_status(&volumes, &volume, &old, &members, (&verdict, &notes), (obstacle, local), &context).await?;
     locality::improve(&volume, &members.view, is_settled, in_use, &context).await;
     if !formed || next.step.is_some() {
         return Ok(Next::After(PROGRESS_REQUEUE_DELAY));
@@ -230,23 +227,16 @@ async fn mark_invalid(volumes: &Api<CStorVolume>, volume: &CStorVolume, problem:
     Ok(Next::After(Duration::from_secs(30)))
 }
 
-/// Slow members, lost blocks and replicas that differ.
-fn findings_of(volume: &CStorVolume, observed: &View, context: &Context) -> Vec<Finding> {
-    let Ok(id) = volume_id(volume) else { return Vec::new() };
-    let statuses: Vec<_> =
-        observed.replicas.iter().filter_map(|replica| context.observations.replica(&replica.pool, id)).collect();
-    let leader =
-        statuses.iter().find(|status| observed.group.as_ref().is_some_and(|group| group.leader == status.replica));
-    let mut found = findings::of_volume(leader, &statuses, |id| {
-        let replica = observed.replicas.iter().find(|replica| replica.id == id);
-        replica.map_or_else(|| format!("replica {id}"), |replica| format!("pool {}", replica.pool))
-    });
-    for (pool, _) in removal::kept_replicas(volume, context) {
-        if context.observations.replica(&pool.name_any(), id).is_some_and(|held| held.role() == ReplicaRole::Forked) {
-            found.push(Finding::Forked(format!("pool {}", pool.name_any())));
-        }
-    }
-    found
+/// The volume's replicas in the pools of its members, and in those that have yet to delete a former member.
+fn found(volume: &CStorVolume, view: &View, context: &Context) -> Result<Vec<(String, ReplicaStatus)>, Error> {
+    let id = volume_id(volume)?;
+    let holds = |pool: &CStorPool| {
+        view.replicas.iter().any(|replica| Some(&replica.pool) == pool.metadata.name.as_ref())
+            || pending_deletions(pool).iter().any(|pending| pending.volume == id)
+    };
+    let mut pools = Vec::from_iter(context.pools.state_filter(holds).iter().map(|pool| pool.name_any()));
+    pools.sort();
+    Ok(pools.into_iter().filter_map(|pool| context.observations.replica(&pool, id).map(|held| (pool, held))).collect())
 }
 
 /// Writes the status of the volume and its replicas, and publishes an event when the phase changes.
@@ -255,12 +245,12 @@ async fn update_status(
     volume: &CStorVolume,
     old: &CStorVolumeStatus,
     Members { replicas, view: observed, .. }: &Members,
-    (next, target_obstacle, local): (&Plan, Option<Cause>, Option<Condition>),
+    (verdict, notes): (&Verdict, &[String]),
+    (target_obstacle, local): (Option<Cause>, Option<Condition>),
     context: &Context,
 ) -> Result<(), Error> {
     let current = volume.status.clone().unwrap_or_default();
-    let mut new = volume_status(volume, &current, observed, next, &clock::now, &clock::this_minute);
-    add_findings(&mut new, &current, &findings_of(volume, observed, context), &clock::now);
+    let mut new = render(volume, &current, observed, (verdict, notes), &clock::now, &clock::this_minute);
     if let Some(cause) = target_obstacle {
         add_target_obstacle(&mut new, &current, cause, &clock::now);
     }
@@ -271,7 +261,8 @@ async fn update_status(
     new.conditions.extend(local.map(|condition| condition.keep_time(&current.conditions, clock::now)));
     if new.phase != old.phase && !old.phase.is_empty() && new.phase != "Unknown" {
         let note = format!("{} -> {} {}", old.phase, new.phase, new.message);
-        context.publish_event(volume, new.phase != "Healthy", &new.phase, note.trim()).await;
+        let is_planned = matches!(verdict.service, verdict::Service::Unavailable(cause) if cause.is_planned());
+        context.publish_event(volume, new.phase != "Healthy" && !is_planned, &new.phase, note.trim()).await;
     }
     if new != (CStorVolumeStatus { last_update_time: new.last_update_time.clone(), ..current }) {
         api::set_status(volumes, &volume.name_any(), volume.status.as_ref(), &new).await?;
@@ -288,31 +279,4 @@ async fn update_status(
         }
     }
     Ok(())
-}
-
-/// Finalizes a volume. Deletes the target first, then the replicas; deletions in unreachable pools
-/// are deferred.
-async fn delete(volumes: &Api<CStorVolume>, volume: &CStorVolume, context: &Context) -> Result<Next, Error> {
-    if usage::awaits_unmount(volume, context) {
-        return Ok(Next::After(PROGRESS_REQUEUE_DELAY));
-    }
-    share::remove(volume, context).await?;
-    let deployments: Api<Deployment> = api::namespaced(&context.client, &context.options.namespace);
-    api::delete(&deployments, &objects::target_name(volume)).await?;
-    let replicas = list_replicas(volume, context).await?;
-    let deletions = replicas.iter().map(|replica| removal::delete_replica(volume, replica, &replicas, context));
-    futures_util::future::try_join_all(deletions).await?;
-    removal::release_kept_replicas(volume, context).await?;
-    let config_maps: Api<k8s_openapi::api::core::v1::ConfigMap> =
-        api::namespaced(&context.client, &context.options.namespace);
-    api::delete(&config_maps, &objects::target_name(volume)).await?;
-    let services: Api<Service> = api::namespaced(&context.client, &context.options.namespace);
-    api::delete(&services, &volume.name_any()).await?;
-    context.targets.forget(&volume.name_any());
-    context.restarts.forget(&volume.name_any());
-    context.transfers.forget(&volume.name_any());
-    context.exposure.forget(&volume.name_any());
-    context.ledger().forget(&volume.name_any());
-    finalizer::remove(volumes, volume, labels::VOLUME_FINALIZER).await?;
-    Ok(Next::Never)
 }

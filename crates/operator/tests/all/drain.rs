@@ -143,7 +143,7 @@ async fn a_standby_expands_and_leaves_a_drained_node() {
         volume.annotations_mut().insert(RESTORING.into(), "uid".into());
         volume.labels_mut().insert(STANDBY.into(), "db".into());
     });
-    cluster.until("it is healthy", |c| c.phase("standby") == "Healthy").await;
+    cluster.until("it is a standby", |c| c.phase("standby") == "Offline").await;
     cluster.sim.edit::<CStorVolume>(NAMESPACE, "standby", |volume| volume.spec.capacity = "2Gi".into()).unwrap();
     let size = |c: &Cluster| c.sim.get::<CStorVolume>(NAMESPACE, "standby").unwrap().status.unwrap().capacity;
     cluster.until("it has grown", |c| size(c) == "2Gi" && c.message("standby").contains("VolumeStandby")).await;

@@ -72,3 +72,26 @@ async fn only_the_oldest_volume_that_frees_space_yields_to_a_full_pool() {
     assert!(cluster.sim.list::<Event>().iter().any(|event| event.reason.as_deref() == Some("KeptVolumeYielded")));
     operator.stop().await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_full_pool_costs_a_kept_volume_only_its_replica_there() {
+    let mut cluster = Cluster::new(1, 3);
+    let operator = cluster.start();
+    cluster.claim("cstor-pool", 3);
+    cluster.until_pools(3).await;
+    let record = json!({ "deletedS": 1, "keepS": 86_400 }).to_string();
+    cluster.annotated_volume("old", 3, &[(SNAPSHOTS_ONLY, "true"), (KEPT, &record)]);
+    cluster.until("the volume is healthy", |c| c.phase("old") == "Healthy").await;
+    cluster.data_plane.fill("old", 1 << 20);
+    cluster.data_plane.set_read_only(&cluster.pool_on("node1"), true);
+    sleep(Duration::from_secs(120)).await;
+    assert_eq!((is_kept(&cluster, "old"), &*cluster.nodes_of("old")), (Some(true), "node2 node3"));
+    assert_eq!(cluster.data_plane.replica_count(), 2);
+
+    cluster.data_plane.set_read_only(&cluster.pool_on("node1"), false);
+    let undelete =
+        |volume: &mut CStorVolume| volume.annotations_mut().retain(|key, _| ![KEPT, SNAPSHOTS_ONLY].contains(&&**key));
+    cluster.sim.edit(NAMESPACE, "old", undelete).unwrap();
+    cluster.until("it has three replicas again", |c| c.data_plane.voters("old").len() == 3).await;
+    operator.stop().await;
+}

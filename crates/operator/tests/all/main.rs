@@ -5,6 +5,7 @@
 
 mod advice;
 mod audit;
+mod carelessness;
 mod dormant;
 mod drain;
 mod environment;
@@ -19,6 +20,7 @@ mod limits;
 mod locality;
 mod maintenance;
 mod nvme;
+mod orphans;
 mod placement;
 mod pool_cluster;
 mod rebalance;

@@ -152,3 +152,21 @@ async fn a_pool_that_has_just_stopped_makes_no_majority() {
     assert_awaits_confirmation(&cluster).await;
     operator.stop().await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn the_other_replicas_stay_until_they_are_discarded() {
+    let (cluster, operator, pools) = cluster(3).await;
+    stop(&cluster, &pools[1..]).await;
+    request(&cluster, &pools[0]).await;
+    confirm(&cluster).await;
+    pools.iter().for_each(|pool| cluster.data_plane.restart(pool));
+    tokio::time::sleep(Duration::from_secs(300)).await;
+    assert_eq!((cluster.data_plane.replica_count(), cluster.data_plane.voters(VOLUME).len()), (3, 1));
+    assert!(cluster.message(VOLUME).contains("until you discard it"), "{}", cluster.message(VOLUME));
+    let id = cluster.sim.get::<CStorVolume>(NAMESPACE, VOLUME).unwrap().uid().unwrap();
+    for pool in &pools[1..] {
+        cluster.annotate(pool, &format!("{}{id}", ballast_api::k8s::labels::PENDING_DELETION), Some("true"));
+    }
+    cluster.until("the volume is rebuilt", |c| c.phase(VOLUME) == "Healthy").await;
+    operator.stop().await;
+}

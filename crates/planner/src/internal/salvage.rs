@@ -3,18 +3,42 @@
 use ballast_api::control::ReplicaStatus;
 use ballast_api::{ReplicaId, ReplicaRole};
 
+use super::lineage::{generation, is_superseded};
 use crate::view::Group;
 
-/// The number of times that the replica's group was salvaged: the upper 32 bits of its term.
-pub fn generation(replica: &ReplicaStatus) -> u32 {
-    (replica.term >> 32) as u32
+/// Why a volume is not salvaged.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Refusal {
+    /// Its members can continue without a loss.
+    HasMajority,
+    /// The chosen pool runs no replica with its data.
+    NoReplica,
 }
 
-/// Whether the `running` replicas can continue without a loss, so that a salvage must be refused.
-/// `newest` is the volume's current [`generation`].
-pub fn majority_forbids(running: &[&ReplicaStatus], newest: u32) -> bool {
+/// Checks a salvage from `survivor`, the replica in the chosen pool, and returns the generation that it starts.
+/// `found` are the volume's replicas in all pools that respond. `recorded` is the last generation that the
+/// controller knows of.
+pub fn assess(found: &[&ReplicaStatus], survivor: Option<&ReplicaStatus>, recorded: u32) -> Result<u32, Refusal> {
+    // A replica that failed to start reports id 0.
+    let counts = |replica: &&ReplicaStatus| replica.replica != 0 && !is_superseded(replica, found.iter().copied());
+    let running: Vec<&ReplicaStatus> = found.iter().copied().filter(counts).collect();
+    let newest = running.iter().map(|replica| generation(replica)).fold(recorded, u32::max);
+    if majority_forbids(&running, newest) {
+        return Err(Refusal::HasMajority);
+    }
+    match survivor {
+        Some(replica) if replica.replica != 0 && !ReplicaId(replica.replica).is_witness() => {
+            Ok(newest.saturating_add(1))
+        }
+        _ => Err(Refusal::NoReplica),
+    }
+}
+
+/// Whether the `running` replicas can continue without a loss. `newest` is the volume's current generation.
+fn majority_forbids(running: &[&ReplicaStatus], newest: u32) -> bool {
     // After a fork, a majority may be the side that has lost writes.
-    let is_forked = running.iter().any(|replica| replica.role() == ReplicaRole::Forked);
+    let is_forked =
+        running.iter().any(|replica| replica.role() == ReplicaRole::Forked && generation(replica) == newest);
     !is_forked && has_majority(running, newest)
 }
 

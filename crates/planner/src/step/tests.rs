@@ -166,7 +166,10 @@ fn a_replica_that_is_being_deleted_is_moved() {
 fn nothing_is_done_without_a_leader() {
     let mut view = healthy();
     view.group = None;
-    assert_eq!(plan(&view, 3, GRACE), waiting("leader election in progress"));
+    assert_eq!(
+        plan(&view, 3, GRACE),
+        waiting("no leader: an election takes seconds; if this persists, check the network between the pools")
+    );
     view.replicas[0].state = silent(9999);
     view.replicas[1].state = silent(9999);
     let plan = plan(&view, 3, GRACE);

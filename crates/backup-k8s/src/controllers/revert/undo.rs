@@ -8,6 +8,7 @@
 
 use ballast_api::control::snapshot_request;
 use ballast_api::k8s::{CStorVolume, VolumeRevert};
+use ballast_planner::internal::revert::{Undo, undo};
 use kube::ResourceExt as _;
 
 use super::work;
@@ -84,7 +85,6 @@ async fn is_base_newest(context: &Context, revert: &VolumeRevert, volume: &CStor
     let replicas = context.services.pool_status(&volumes::leader(context, volume).await?).await?.replicas;
     let leader = replicas.iter().find(|replica| replica.volume == id && replica.is_leader());
     let leader = leader.ok_or_else(|| Error::Waiting(String::from("the volume's leader has changed")))?;
-    // A shipper that loses a snapshot starts a new journal.
-    let newest = leader.snapshots.iter().rfind(|held| !ballast_api::standby::is_internal(&held.name));
-    Ok(newest.is_some_and(|newest| newest.snapshot == base))
+    let mut newer = leader.snapshots.iter().skip_while(|held| held.snapshot != base);
+    Ok(newer.next().is_some() && undo(newer.map(|held| held.name.as_str())) == Undo::RollBack)
 }

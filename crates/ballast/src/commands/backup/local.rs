@@ -10,8 +10,8 @@ use ballast_local::datadir::DataDir;
 use ballast_local::names::VolumeName;
 use ballast_local::protocol::{Request, Response, ask};
 use ballast_local::report::{SnapshotReport, StatusReport, VolumeReport};
-use ballast_rpc::tls::Role;
-use ballast_rpc::{Endpoint, control};
+use ballast_local::rpc::Rpc;
+use ballast_rpc::Endpoint;
 use futures_util::future::join_all;
 
 /// A standby target waits 2 s before it takes over a volume that has had an owner.
@@ -103,10 +103,8 @@ impl LocalVolume {
 
     /// The space for a revert, according to the pools that respond.
     pub(super) async fn headroom(&self, volume: VolumeId) -> anyhow::Result<Headroom> {
-        let calls = self.status.pools.iter().map(|pool| async {
-            let report = |channel| control::report(control::pool(channel));
-            control::call(Role::Pool, &self.endpoint(&pool.name), control::STATUS_TIMEOUT, report).await
-        });
+        let report = async |name: &str| Rpc::at(name, &self.endpoint(name)).pool_report().await;
+        let calls = self.status.pools.iter().map(|pool| report(&pool.name));
         let reports: Vec<_> = join_all(calls).await.into_iter().flatten().collect();
         Headroom::of(volume, &reports).ok_or_else(|| anyhow!("no pool of volume {} reports its free space", self.name))
     }

@@ -18,6 +18,7 @@ use ballast_local::names::VolumeName;
 use ballast_local::protocol::{self, RevertSource};
 use ballast_local::report::SnapshotReport;
 use ballast_overview::command::quote;
+use ballast_planner::internal::revert::{Undo, undo};
 use serde_json::json;
 
 use super::local::LocalVolume;
@@ -282,10 +283,14 @@ impl Reverted {
     async fn undo(&self) -> anyhow::Result<()> {
         let (dir, name) = (&self.local.dir, &self.local.name);
         let before = protocol::before_revert(dir, name.clone()).await?;
-        let revert = self.take_over().await?;
-        // A complete copy leaves no mark, so the snapshot alone is a reason to roll back.
-        if revert.has_changed() || self.find(&before).await?.is_some() {
-            protocol::roll_back_revert(dir, name.clone()).await?;
+        let mut revert = self.take_over().await?;
+        let snapshots = self.local.snapshots().await?;
+        let mut newer = snapshots.iter().skip_while(|snapshot| snapshot.name != before);
+        // A complete copy leaves no mark, so the snapshot alone is a reason to return to it.
+        match (newer.next(), undo(newer.map(|snapshot| snapshot.name.as_str()))) {
+            (None, _) if !revert.has_changed() => {}
+            (Some(base), Undo::CopyBack) => revert.to_snapshot(base.id.parse()?, None, &|_| ()).await?,
+            _ => protocol::roll_back_revert(dir, name.clone()).await?,
         }
         revert.abandon().await?;
         self.serve().await?;

@@ -6,6 +6,8 @@
 use std::fmt::Debug;
 use std::time::Duration;
 
+use ballast_api::Cause;
+use ballast_api::k8s::conditions::causes;
 use ballast_api::k8s::{self, BlockDevice, CStorPool, CStorPoolCluster, CStorVolume, StoragePoolClaim};
 use k8s_openapi::api::apps::v1::{DaemonSet, Deployment};
 use k8s_openapi::api::coordination::v1::Lease;
@@ -113,8 +115,13 @@ async fn run_checks(client: &Client, args: &CheckArgs, now: Timestamp) -> Vec<Li
     let of_pool = |pool: &CStorPool| pool.status.clone().map(|s| (s.phase, s.message)).unwrap_or_default();
     lines.push(phases("pools", &pools, &["Healthy"], of_pool).await);
     let volumes: Api<CStorVolume> = Api::namespaced(client.clone(), &own());
-    let of_volume = |volume: &CStorVolume| volume.status.clone().map(|s| (s.phase, s.message)).unwrap_or_default();
-    lines.push(phases("volumes", &volumes, &["Healthy"], of_volume).await);
+    let of_volume = |volume: &CStorVolume| {
+        let status = volume.status.clone().unwrap_or_default();
+        // A standby is Offline on purpose. Any other problem has a cause of its own.
+        let is_standby = causes(&status.conditions).eq([Cause::Standby]);
+        (if is_standby { String::from("a standby") } else { status.phase }, status.message)
+    };
+    lines.push(phases("volumes", &volumes, &["Healthy", "a standby"], of_volume).await);
     lines
 }
 

@@ -1,6 +1,7 @@
 use super::*;
 use crate::cluster::NewVolume;
 use crate::cluster::fake::Fixture;
+use crate::report::VolumeState;
 
 fn name() -> VolumeName {
     "db".parse().unwrap()

@@ -36,6 +36,7 @@ fn replica(n: u8, name: &str, formed: bool) -> FoundReplica {
         name: name.to_owned(),
         blocks: 256,
         members: members(),
+        voters: roster(&members(), Position::default()),
         formed,
         origin: None,
         position: Position::default(),
@@ -167,5 +168,22 @@ fn a_removed_replica_does_not_restore_old_members() {
         let plan = reconcile(&known, &scans(&[old, new, old]));
         assert_eq!(plan.changed[0].members, new[0].members);
         assert_eq!(reconcile(&table(&plan.changed), &scans(&[old])), Plan::default());
+    }
+}
+
+#[test]
+fn a_restored_former_member_never_takes_the_volume_back() {
+    let alone = |replica, pool: usize, applied| {
+        let members = vec![Member { replica: ballast_api::ReplicaId(replica), ..members()[pool] }];
+        let position = Position { generation: 0, applied };
+        FoundReplica { voters: roster(&members, position), members, position, ..self::replica(1, "demo", true) }
+    };
+    // The former member has elected itself often, so its log is the longer one.
+    let (stale, real) = (&[alone(1, 0, 90)], &[alone(9, 1, 20)]);
+    let without_real = reconcile(&table(&[]), &scans(&[stale])).changed;
+    for known in [table(&[]), table(&without_real)] {
+        let plan = reconcile(&known, &scans(&[stale, real]));
+        assert_eq!(plan.changed[0].members, real[0].members);
+        assert_eq!(reconcile(&table(&plan.changed), &scans(&[stale])), Plan::default());
     }
 }

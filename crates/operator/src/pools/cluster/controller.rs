@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use ballast_api::k8s::{CStorPool, CStorPoolCluster, CStorPoolInstance, StoragePoolClaim, labels};
 use ballast_kubeutil::finalizer;
-use k8s_openapi::api::core::v1::Namespace;
 use kube::api::ListParams;
 use kube::runtime::controller::Action;
 use kube::{Api, ResourceExt};
@@ -16,7 +15,7 @@ use super::translate;
 use crate::context::Context;
 use crate::error::Error;
 use crate::pools::layout::{self, Layout};
-use crate::{api, clock};
+use crate::{api, clock, lost};
 
 /// Changes of pools and nodes do not trigger this controller.
 const RESYNC: Duration = Duration::from_secs(3);
@@ -27,7 +26,7 @@ pub(crate) async fn reconcile(cluster: Arc<CStorPoolCluster>, context: Arc<Conte
     let name = cluster.name_any();
     let clusters: Api<CStorPoolCluster> = api::namespaced(&context.client, &context.options.namespace);
     let claims: Api<StoragePoolClaim> = Api::all(context.client.clone());
-    let claim = claims.get_opt(&name).await?;
+    let claim = api::get(&claims, &name).await?;
     let mut pools = context.pools.state();
     pools.retain(|pool| belongs(&**pool, &name));
     pools.sort_by_key(|pool| pool.name_any());
@@ -39,8 +38,8 @@ pub(crate) async fn reconcile(cluster: Arc<CStorPoolCluster>, context: Arc<Conte
             context.publish_event(&*cluster, true, "IgnoredField", &ignored.join("; ")).await;
         }
         apply(&claims, &cluster, claim, &pools, &context).await?
-    } else if let Some(claim) = claim.filter(|claim| belongs(claim, &name))
-        && !namespace_is_terminating(&context).await?
+    } else if !is_lost(&cluster, &context).await?
+        && let Some(claim) = claim.filter(|claim| belongs(claim, &name))
     {
         delete(&claims, &cluster, &claim, &context).await?
     } else {
@@ -65,10 +64,12 @@ fn belongs(object: &impl ResourceExt, cluster: &str) -> bool {
     object.labels().get(labels::POOL_CLUSTER).is_some_and(|owner| owner == cluster)
 }
 
-/// Deleting the namespace deletes every CStorPoolCluster, but must not wipe any device.
-async fn namespace_is_terminating(context: &Context) -> Result<bool, Error> {
-    let namespace = Api::<Namespace>::all(context.client.clone()).get(&context.options.namespace).await?;
-    Ok(namespace.metadata.deletion_timestamp.is_some())
+/// Whether it is being deleted only with its namespace or its CRD, which must not wipe any device.
+async fn is_lost(cluster: &CStorPoolCluster, context: &Context) -> Result<bool, Error> {
+    if lost::is_kind_terminating::<CStorPoolCluster>(context).await? {
+        return lost::record_object(cluster, context).await.map(|()| true);
+    }
+    lost::is_namespace_terminating(context).await
 }
 
 async fn apply(

@@ -9,14 +9,19 @@ use std::time::Duration;
 
 use ballast_api::k8s::claim::{BlockDeviceList, StoragePoolClaim, StoragePoolClaimSpec};
 use ballast_api::k8s::device::{BlockDevice, BlockDeviceSpec, BlockDeviceStatus, NodeAttributes};
+use ballast_api::k8s::orphan::Orphan;
 use ballast_api::k8s::pool::{CStorPool, PoolSpec};
 use ballast_api::k8s::volume::{CStorVolume, CStorVolumeSpec};
 use ballast_api::k8s::{BlockDeviceClaim, CStorVolumeReplica, labels};
 use ballast_apisim::{ApiSim, Connection};
 use ballast_operator::{Features, Options, Processes};
 use k8s_openapi::api::apps::v1::Deployment;
-use k8s_openapi::api::core::v1::{ConfigMap, Node, NodeCondition, NodeStatus, Service};
+use k8s_openapi::api::core::v1::{
+    ConfigMap, Node, NodeCondition, NodeStatus, PersistentVolume, PersistentVolumeClaim, Service,
+};
+use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
 use kube::ResourceExt as _;
+use serde_json::json;
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 
@@ -138,6 +143,43 @@ impl Cluster {
         volume.annotations_mut().insert(labels::CONFIG.to_owned(), config.to_owned());
         change(&mut volume);
         self.sim.insert(&volume).unwrap();
+    }
+
+    /// Creates PVC shop/db and its PersistentVolume, bound to each other.
+    pub(crate) fn bind(&self, volume: &str, reclaim_policy: &str) {
+        self.sim.namespace("shop").unwrap();
+        let claim = json!({
+            "metadata": {"name": "db", "namespace": "shop", "labels": {"app": "db"}},
+            "spec": {"volumeName": volume},
+        });
+        let claim = self.sim.insert::<PersistentVolumeClaim>(&serde_json::from_value(claim).unwrap()).unwrap();
+        let spec = json!({
+            "csi": {"driver": ballast_api::k8s::attachments::DRIVER, "volumeHandle": volume},
+            "claimRef": {"namespace": "shop", "name": "db", "uid": claim.uid()},
+            "persistentVolumeReclaimPolicy": reclaim_policy,
+        });
+        let persistent = json!({"metadata": {"name": volume}, "spec": spec, "status": {"phase": "Bound"}});
+        self.sim.insert::<PersistentVolume>(&serde_json::from_value(persistent).unwrap()).unwrap();
+    }
+
+    /// Marks CRDs as being deleted, or replaces those with new ones. The caller deletes their objects.
+    pub(crate) fn set_terminating(&self, names: &[String], is_terminating: bool) {
+        for mut crd in ballast_api::k8s::crds().into_iter().filter(|crd| names.contains(&crd.name_any())) {
+            if is_terminating {
+                crd.finalizers_mut().push(String::from("customresourcecleanup.apiextensions.k8s.io"));
+                self.sim.insert(&crd).unwrap();
+                self.sim.delete::<CustomResourceDefinition>("", &crd.name_any());
+            } else {
+                self.sim
+                    .edit("", &crd.name_any(), |crd: &mut CustomResourceDefinition| crd.finalizers_mut().clear())
+                    .unwrap();
+            }
+        }
+    }
+
+    /// The operator's records of orphans.
+    pub(crate) fn orphans(&self) -> Vec<Orphan> {
+        self.sim.list::<ConfigMap>().iter().filter_map(Orphan::of).collect()
     }
 
     pub(crate) fn phase(&self, volume: &str) -> String {

@@ -1,0 +1,151 @@
+//! Publishes the volumes that exist only in their pools, for `kubectl ballast adopt`.
+
+use std::collections::{BTreeSet, HashMap};
+use std::time::Duration;
+
+use ballast_api::k8s::orphan::{Found, Orphan};
+use ballast_api::k8s::{CStorVolume, labels};
+use ballast_api::{BlockCount, ReplicaId, VolumeId};
+use ballast_planner::internal::lineage;
+use k8s_openapi::api::apps::v1::Deployment;
+use k8s_openapi::api::core::v1::{ConfigMap, Service};
+use kube::ResourceExt as _;
+use kube::api::ListParams;
+
+use super::description;
+use crate::api::{self, Object};
+use crate::context::Context;
+use crate::error::Error;
+use crate::ids::volume_id;
+use crate::lost;
+use crate::pending_deletion::pending_deletions;
+
+const INTERVAL: Duration = Duration::from_secs(3);
+
+/// Never returns.
+pub(crate) async fn run(context: &Context) {
+    // What each record showed when its pools were last asked for their descriptions.
+    let mut published = HashMap::new();
+    loop {
+        tokio::time::sleep(INTERVAL).await;
+        let (ids, records) = (orphaned(context), records(context));
+        published.retain(|id, _| ids.contains(id));
+        for found in ids.iter().filter_map(|id| found(*id, context)) {
+            let old = records.get(&found.id);
+            if old.is_some() && published.get(&found.id) == Some(&found) {
+                continue;
+            }
+            match publish(found.clone(), old, context).await {
+                Ok(()) => _ = published.insert(found.id, found),
+                Err(error) => {
+                    tracing::warn!(volume = found.name, %error, "cannot record an orphaned volume; will retry")
+                }
+            }
+        }
+        for found in records.into_values().filter_map(|orphan| orphan.volume).filter(|found| !ids.contains(&found.id)) {
+            if let Err(error) = withdraw(&found, context).await {
+                tracing::warn!(volume = found.name, %error, "cannot delete the record of an orphaned volume; will retry");
+            }
+        }
+    }
+}
+
+/// The volumes that have no object, and a replica that is not about to be deleted.
+fn orphaned(context: &Context) -> BTreeSet<VolumeId> {
+    let mut ids = BTreeSet::new();
+    for pool in context.pools.state() {
+        let Some(observation) = context.observations.fresh(&pool.name_any()) else { continue };
+        let leaving = pending_deletions(&pool);
+        let is_leaving =
+            |id: &VolumeId| leaving.iter().any(|pending| pending.volume == *id && !pending.is_kept_by(&pool));
+        let held = observation.status.replicas.iter().filter_map(|replica| VolumeId::from_slice(&replica.volume).ok());
+        ids.extend(held.filter(|id| context.volumes_with_id(*id).is_empty() && !is_leaving(id)));
+    }
+    ids
+}
+
+fn records(context: &Context) -> HashMap<VolumeId, Orphan> {
+    let prefix = lost::record_name("");
+    let maps = context
+        .config_maps
+        .state_filter(|map| kube::runtime::reflector::Lookup::name(map).is_some_and(|name| name.starts_with(&prefix)));
+    let orphans = maps.iter().filter_map(|map| Orphan::of(&map.unpack()));
+    orphans.filter_map(|orphan| Some((orphan.volume.as_ref()?.id, orphan))).collect()
+}
+
+/// `None` if no pool that responds holds the volume.
+fn found(id: VolumeId, context: &Context) -> Option<Found> {
+    let mut held = context.observations.replicas(id);
+    held.sort_by(|(a, _), (b, _)| a.cmp(b));
+    let newest = lineage::newest(held.iter().map(|(_, status)| status))?;
+    let claim_of = |pool: &str| context.pool(pool)?.labels().get(labels::STORAGE_POOL_CLAIM).cloned();
+    let voters = newest.members.iter().filter(|member| member.voter && !ReplicaId(member.replica).is_witness());
+    Some(Found {
+        id,
+        name: newest.name.clone(),
+        bytes: BlockCount(newest.blocks).bytes(),
+        replicas: voters.count().max(1),
+        is_empty: held.iter().all(|(_, status)| status.replica != 0 && status.mapped_bytes == 0),
+        pool_claim: held.iter().find_map(|(pool, _)| claim_of(pool)).unwrap_or_default(),
+        pools: held.iter().map(|(pool, _)| pool.clone()).collect(),
+    })
+}
+
+async fn publish(found: Found, old: Option<&Orphan>, context: &Context) -> Result<(), Error> {
+    let stored = description::newest(&description::read(found.id, context).await?);
+    let newest =
+        old.filter(|old| old.revision > stored.revision || stored.objects.is_empty()).cloned().unwrap_or(stored);
+    lost::record(found.id, &Orphan { volume: Some(found), ..newest }, context).await
+}
+
+/// Records a volume whose object is about to go. Its pools may have lost their objects already.
+pub(super) async fn record(volume: &CStorVolume, context: &Context) -> Result<(), Error> {
+    let Ok(id) = volume_id(volume) else { return Ok(()) };
+    if !volume.status.as_ref().is_some_and(|status| status.formed) {
+        return Ok(());
+    }
+    // A pool that does not respond must not hold the finalizer.
+    _ = description::store(volume, context).await;
+    let stored = description::newest(&description::read(id, context).await.unwrap_or_default());
+    let expected = || Found {
+        id,
+        name: volume.name_any(),
+        bytes: crate::layout::size_of(volume),
+        replicas: usize::try_from(volume.spec.replication_factor).unwrap_or(1),
+        is_empty: false,
+        pool_claim: volume.spec.storage_pool_claim.clone(),
+        pools: Vec::new(),
+    };
+    let volume_found = Some(found(id, context).unwrap_or_else(expected));
+    lost::record(id, &Orphan { volume: volume_found, ..description::next(volume, stored, context).await? }, context)
+        .await
+}
+
+/// Deletes the record of a volume that has been adopted or purged. In the second case, its target goes too.
+async fn withdraw(found: &Found, context: &Context) -> Result<(), Error> {
+    let objects = context.volumes_with_id(found.id);
+    let is_adopted = objects.iter().any(|volume| {
+        volume.metadata.deletion_timestamp.is_none() && volume.status.as_ref().is_some_and(|status| status.formed)
+    });
+    let is_empty_of_it = |pool: &String| {
+        context.observations.fresh(pool).is_some() && context.observations.replica(pool, found.id).is_none()
+    };
+    let is_purged = objects.is_empty() && !found.pools.is_empty() && found.pools.iter().all(is_empty_of_it);
+    if is_purged && api::get(&context.own::<CStorVolume>(), &found.name).await?.is_none() {
+        let dependents = ListParams::default().labels(&format!("{}={}", labels::PERSISTENT_VOLUME, found.name));
+        delete_all(context.own::<Deployment>(), &dependents).await?;
+        delete_all(context.own::<Service>(), &dependents).await?;
+        delete_all(context.own::<ConfigMap>(), &dependents).await?;
+    }
+    if is_adopted || is_purged {
+        api::delete(&context.own::<ConfigMap>(), &lost::record_name(found.id)).await?;
+    }
+    Ok(())
+}
+
+async fn delete_all<K: Object>(api: kube::Api<K>, which: &ListParams) -> Result<(), Error> {
+    for object in api.list(which).await? {
+        api::delete(&api, &object.name_any()).await?;
+    }
+    Ok(())
+}
