@@ -146,6 +146,7 @@ async fn create_object(
     .build();
     if let Some(claim) = &claim {
         keep::note_labels(&mut volume, claim);
+        keep::warn_of_predecessor(cluster, &volume, claim).await;
     }
     if placement != Placement::default() {
         placement.write(&mut volume);

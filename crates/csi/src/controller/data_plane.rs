@@ -1,17 +1,13 @@
 //! Calls to pools and targets.
 
 use std::collections::HashMap;
-use std::time::Duration;
 
-use ballast_api::attachment::target_attachments_client::TargetAttachmentsClient;
 use ballast_api::attachment::{ReplaceRequest, VersionRequest};
-use ballast_api::control::{Empty, PoolStatus, SnapshotAtRequest, SnapshotRequest};
-use ballast_rpc::Endpoint;
-use ballast_rpc::control::{self, CHANGE_TIMEOUT, STATUS_TIMEOUT};
+use ballast_api::control::{PoolStatus, SnapshotAtRequest, SnapshotRequest};
+use ballast_rpc::control::Error;
 use ballast_rpc::group_snapshot::{self, Member};
-use ballast_rpc::tls::Role;
-use tonic::transport::Channel;
-use tonic::{Code, Response, Status};
+use ballast_rpc::internal::Client;
+use tonic::{Code, Status};
 
 /// A failure is UNAVAILABLE unless a method names others: the outcome is unknown, and the call can be repeated.
 #[tonic::async_trait]
@@ -33,14 +29,12 @@ pub(super) trait DataPlane: Send + Sync {
 
 pub(super) struct Grpc;
 
-async fn call<T>(
-    (role, endpoint): (Role, &str),
-    limit: Duration,
-    rpc: impl AsyncFnOnce(Channel) -> Result<Response<T>, Status>,
-) -> Result<T, Status> {
-    let failed = |problem: String| Status::unavailable(format!("{endpoint}: {problem}"));
-    let address = endpoint.parse::<Endpoint>().map_err(|error| failed(error.to_string()))?;
-    control::call(role, &address, limit, rpc).await.map_err(|error| failed(error.to_string()))
+fn client(endpoint: &str, failure: fn(&str, Error) -> Status) -> Result<Client<Status>, Status> {
+    Ok(Client::new(endpoint, endpoint.parse().map_err(|error| unavailable(endpoint, error))?, failure))
+}
+
+fn unavailable(endpoint: &str, error: impl std::fmt::Display) -> Status {
+    Status::unavailable(format!("{endpoint}: {error}"))
 }
 
 fn too_old(feature: &str) -> Status {
@@ -51,16 +45,15 @@ fn too_old(feature: &str) -> Status {
 impl DataPlane for Grpc {
     async fn snapshot_at(&self, endpoint: &str, request: SnapshotAtRequest) -> Result<(), Status> {
         let time = ballast_input::time::format(request.time_s);
-        let rpc = async |channel| match control::pool(channel).snapshot_at(request).await {
-            Err(status) if status.code() == Code::OutOfRange => {
-                Ok(Response::new(Err(Status::out_of_range(format!("no snapshot of {time}: {}", status.message())))))
-            }
-            Err(status) if status.code() == Code::Unimplemented => {
-                Ok(Response::new(Err(too_old("snapshots of a past second"))))
-            }
-            result => result.map(|_| Response::new(Ok(()))),
+        let failure = |endpoint: &str, error| match error {
+            Error::Status(status) if status.code() == Code::OutOfRange => *status,
+            Error::Status(status) if status.code() == Code::Unimplemented => too_old("snapshots of a past second"),
+            error => unavailable(endpoint, error),
         };
-        call((Role::Pool, endpoint), CHANGE_TIMEOUT, rpc).await?
+        client(endpoint, failure)?.snapshot_at(request).await.map_err(|status| match status.code() {
+            Code::OutOfRange => Status::out_of_range(format!("no snapshot of {time}: {}", status.message())),
+            _ => status,
+        })
     }
 
     async fn take_group(&self, members: &[Member]) -> Result<(), Status> {
@@ -73,18 +66,15 @@ impl DataPlane for Grpc {
     }
 
     async fn pool_status(&self, endpoint: &str) -> Result<PoolStatus, Status> {
-        call((Role::Pool, endpoint), STATUS_TIMEOUT, async |channel| control::pool(channel).status(Empty {}).await)
-            .await
+        client(endpoint, unavailable)?.pool_status().await
     }
 
     async fn change_snapshot(&self, endpoint: &str, request: SnapshotRequest) -> Result<(), Status> {
-        let rpc = async |channel| control::pool(channel).change_snapshot(request).await;
-        call((Role::Pool, endpoint), CHANGE_TIMEOUT, rpc).await.map(drop)
+        client(endpoint, unavailable)?.change_snapshot(request).await
     }
 
     async fn attachments_version(&self, endpoint: &str, request: VersionRequest) -> Result<u64, Status> {
-        let rpc = async |channel| TargetAttachmentsClient::new(channel).get_version(request).await;
-        Ok(call((Role::Target, endpoint), STATUS_TIMEOUT, rpc).await?.version)
+        Ok(client(endpoint, unavailable)?.attachments_version(request).await?.version)
     }
 
     async fn replace_attachments(
@@ -92,7 +82,6 @@ impl DataPlane for Grpc {
         endpoint: &str,
         request: ReplaceRequest,
     ) -> Result<HashMap<String, String>, Status> {
-        let rpc = async |channel| TargetAttachmentsClient::new(channel).replace(request).await;
-        Ok(call((Role::Target, endpoint), CHANGE_TIMEOUT, rpc).await?.secrets)
+        Ok(client(endpoint, unavailable)?.replace_attachments(request).await?.secrets)
     }
 }

@@ -2,8 +2,10 @@
 //! until its last snapshot is gone, and for as long as it can be undeleted.
 
 use ballast_api::k8s::CStorVolume;
+use ballast_api::k8s::orphan::needs_its_volume;
 use ballast_api::k8s::records::{Origin, SNAPSHOTS_ONLY};
 use ballast_api::k8s::undelete::KEPT;
+use ballast_kubeutil::definition::{self, Definition};
 use kube::ResourceExt as _;
 use kube::api::{DeleteParams, Preconditions};
 use tonic::Status;
@@ -12,10 +14,22 @@ use super::cluster::{Cluster, api_error, get, retry};
 use super::records::{CLONE_PREFIX, Published, Snapshots, is_live, read, read_or_empty, split_snapshot_handle};
 use super::{keep, share, snapshots};
 
+const SNAPSHOT_DEFINITIONS: [&str; 4] = [
+    "volumesnapshots.snapshot.storage.k8s.io",
+    "volumesnapshotcontents.snapshot.storage.k8s.io",
+    "volumegroupsnapshots.groupsnapshot.storage.k8s.io",
+    "volumegroupsnapshotcontents.groupsnapshot.storage.k8s.io",
+];
+
 pub(super) async fn volume(cluster: &Cluster, name: &str) -> Result<(), Status> {
     let lock = cluster.lock(name).await;
     let Some(volume) = get(&cluster.volumes, name).await? else { return Ok(()) };
     if is_live(&volume) {
+        if let Some(needing) = needed_by(cluster, name).await? {
+            let note = format!("a PersistentVolume of this volume was deleted, but {needing} still needs the volume");
+            cluster.events.warning(&volume, "NotDeleted", &note).await;
+            return Ok(());
+        }
         let kept = keep::record(cluster, &volume).await?.map(|kept| serde_json::json!(kept).to_string());
         // Left behind by clones whose creation was abandoned.
         for snapshot in read_or_empty::<Snapshots>(&volume)?.0.into_keys() {
@@ -41,13 +55,37 @@ pub(super) async fn volume(cluster: &Cluster, name: &str) -> Result<(), Status> 
     clone_snapshot(cluster, &volume).await
 }
 
+/// Another PersistentVolume with this handle than the one that Kubernetes reclaims.
+async fn needed_by(cluster: &Cluster, handle: &str) -> Result<Option<String>, Status> {
+    let all = keep::persistent_volumes(cluster, handle).await?;
+    let Some(needing) = all.iter().find(|persistent| needs_its_volume(persistent)) else { return Ok(None) };
+    if all.iter().all(needs_its_volume) {
+        // A delayed repeat of the call that an undelete has undone.
+        return Err(Status::failed_precondition(format!("the PersistentVolume of volume {handle} is not released")));
+    }
+    Ok(Some(needing.name_any()))
+}
+
 pub(super) async fn snapshot(cluster: &Cluster, handle: &str) -> Result<(), Status> {
     let Some((source, name)) = split_snapshot_handle(handle) else { return Ok(()) };
     // CSI 1.12, DeleteSnapshot Errors: "Snapshot is part of a group".
     if snapshots::find(cluster, source, name).await?.is_some_and(|record| record.group.is_some()) {
         return Err(Status::invalid_argument(format!("snapshot {handle} can only be deleted with its group")));
     }
+    if are_snapshots_lost(cluster).await? {
+        return Ok(());
+    }
     remove_and_collect(cluster, source, name).await
+}
+
+/// Whether all VolumeSnapshots are being deleted with their CRD. The snapshots then stay in their volumes.
+pub(super) async fn are_snapshots_lost(cluster: &Cluster) -> Result<bool, Status> {
+    for name in SNAPSHOT_DEFINITIONS {
+        if definition::read(&cluster.client, name).await.map_err(api_error)? == Definition::Terminating {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 /// Removes the temporary snapshot that a PVC clone was created from.

@@ -38,7 +38,9 @@ impl csi::group_controller_server::GroupController for GroupService {
         request: Request<csi::DeleteVolumeGroupSnapshotRequest>,
     ) -> Reply<csi::DeleteVolumeGroupSnapshotResponse> {
         let csi::DeleteVolumeGroupSnapshotRequest { group_snapshot_id, snapshot_ids } = request.into_inner();
-        groups::delete(&self.0, &group_snapshot_id, &snapshot_ids).await?;
+        if !super::delete::are_snapshots_lost(&self.0).await? {
+            groups::delete(&self.0, &group_snapshot_id, &snapshot_ids).await?;
+        }
         tracing::info!(group = group_snapshot_id, "group snapshot deleted");
         Ok(Response::new(csi::DeleteVolumeGroupSnapshotResponse {}))
     }

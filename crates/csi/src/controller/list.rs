@@ -45,8 +45,7 @@ pub(super) fn describe(volume: &CStorVolume) -> Result<Volume, Status> {
 pub(super) fn entry(volume: &CStorVolume) -> Result<VolumeEntry, Status> {
     let status = volume.status.clone().unwrap_or_default();
     let phase = if status.phase.is_empty() { "Init" } else { &status.phase };
-    // A volume on a full pool stays Healthy, so that the pool can restart, but it rejects writes.
-    // An older operator reports that only in the message, so any message from it counts.
+    // An older operator calls a volume on a full pool Healthy. The oldest has no condition for that, so any message counts.
     let abnormal = phase != "Healthy" || is_read_only(&status.conditions).unwrap_or(!status.message.is_empty());
     let message = if status.message.is_empty() { phase.to_owned() } else { format!("{phase}: {}", status.message) };
     let mut published_node_ids = attached_nodes(volume, false)?;

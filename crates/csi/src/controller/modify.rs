@@ -3,8 +3,9 @@
 //! The call ends once the CStorVolume has the new values. The operator then applies them, which
 //! takes as long as a rebuild if there are more replicas.
 
+use ballast_api::Cause;
 use ballast_api::k8s::class::csi::{Attributes, check_locality};
-use ballast_api::k8s::conditions::DAMAGED;
+use ballast_api::k8s::conditions::{DAMAGED, causes};
 use ballast_api::k8s::config::{Config, ConfigError};
 use ballast_api::k8s::records::{AllowedTopologies, Record as _};
 use ballast_api::k8s::{CStorVolume, labels};
@@ -47,7 +48,7 @@ pub(super) async fn modify(cluster: &Cluster, request: &ControllerModifyVolumeRe
 /// Otherwise the replica that is removed may have the only good copy of a block.
 fn has_only_good_replicas(volume: &CStorVolume) -> bool {
     volume.status.as_ref().is_some_and(|status| {
-        matches!(status.phase.as_str(), "Healthy" | "Degraded")
+        (matches!(status.phase.as_str(), "Healthy" | "Degraded") || causes(&status.conditions).any(Cause::is_planned))
             && status.replica_statuses.iter().all(|replica| replica.mode == "Healthy")
             && status.conditions.iter().all(|condition| condition.type_ != DAMAGED)
     })

@@ -4,10 +4,11 @@ use std::collections::BTreeMap;
 
 use ballast_api::k8s::backup::RESTORING;
 use ballast_api::k8s::class::csi::is_object_name;
+use ballast_api::k8s::conditions::has_cause;
 use ballast_api::k8s::labels::{REVERT_WRITING, REVERTING};
 use ballast_api::k8s::records::{Record, SNAPSHOTS_ONLY, is_set};
 use ballast_api::k8s::{CStorVolume, quantity};
-use ballast_api::{SnapshotId, VolumeId};
+use ballast_api::{Cause, SnapshotId, VolumeId};
 use kube::ResourceExt as _;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
@@ -112,11 +113,13 @@ pub(super) fn check_attachable(volume: &CStorVolume) -> Result<(), Status> {
         return Err(Status::not_found(format!("volume {name:?} does not exist")));
     }
     check_restored(volume)?;
-    match volume.annotations().get(REVERTING) {
-        Some(revert) => {
+    let abandoned = volume.status.as_ref().filter(|status| has_cause(&status.conditions, Cause::RevertAbandoned));
+    match (volume.annotations().get(REVERTING), abandoned) {
+        (Some(_), Some(status)) => Err(Status::aborted(format!("volume {name} is not served: {}", status.message))),
+        (Some(revert), None) => {
             Err(Status::aborted(format!("volume {name} is held by VolumeRevert {revert} until that completes")))
         }
-        None => Ok(()),
+        (None, _) => Ok(()),
     }
 }
 

@@ -11,7 +11,7 @@
 
 use ballast_api::k8s::CStorVolume;
 use ballast_api::k8s::labels::STS_TARGET_AFFINITY;
-use ballast_api::k8s::records::{AllowedTopologies, Record as _};
+use ballast_api::k8s::records::{ADOPT, AllowedTopologies, Record as _};
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use k8s_openapi::api::storage::v1::StorageClass;
 use kube::ResourceExt as _;
@@ -143,7 +143,9 @@ fn plan_claim_with_volume(
 fn plan_unclaimed_volume(volume: &CStorVolume, options: &Options) -> Step {
     let deleting = volume.metadata.deletion_timestamp.is_some();
     let known = objects::is_managed(volume, options) && objects::claim_of(volume).is_some();
-    if deleting || !known || objects::is_retained(volume) { Step::Nothing } else { Step::DeleteOrphan }
+    // An adopted volume may have come back without its PersistentVolume.
+    let is_adopted = volume.annotations().contains_key(ADOPT);
+    if deleting || !known || is_adopted || objects::is_retained(volume) { Step::Nothing } else { Step::DeleteOrphan }
 }
 
 fn plan_persistent_volume(name: &str, pv: &PersistentVolume, volume: Option<&CStorVolume>, options: &Options) -> Step {
@@ -360,6 +362,9 @@ mod tests {
         assert_eq!(step(&view(None, Some(volume()), None)), Step::DeleteOrphan);
         assert_eq!(step(&view(None, Some(retained(formed())), None)), Step::Nothing);
         assert_eq!(step(&view(None, Some(deleting(formed())), None)), Step::Nothing);
+        let mut adopted = formed();
+        adopted.annotations_mut().insert(ADOPT.to_owned(), String::from("id"));
+        assert_eq!(step(&view(None, Some(adopted), None)), Step::Nothing);
         let mut foreign = formed();
         foreign.labels_mut().clear();
         assert_eq!(step(&view(None, Some(foreign), None)), Step::Nothing);

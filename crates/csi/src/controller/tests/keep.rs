@@ -11,8 +11,9 @@ use crate::identity::DRIVER;
 async fn provisioned(phase: Option<&str>) -> World {
     let world = World::new();
     let claim = json!({
-        "metadata": { "name": "db", "namespace": NS, "labels": { "app": "old" } },
-        "spec": { "resources": { "requests": { "storage": "64Mi" } } },
+        "metadata": { "name": "db", "namespace": NS, "labels": { "app": "old" },
+            "annotations": { "meta.helm.sh/release-name": "shop", "pv.kubernetes.io/bind-completed": "yes" } },
+        "spec": { "resources": { "requests": { "storage": "64Mi" } }, "dataSource": { "kind": "K", "name": "n" } },
     });
     world.sim.insert::<PersistentVolumeClaim>(&from_value(claim).unwrap()).unwrap();
     let mut request = request("v");
@@ -26,6 +27,7 @@ async fn provisioned(phase: Option<&str>) -> World {
             "spec": {
                 "capacity": { "storage": "1Gi" },
                 "csi": { "driver": DRIVER, "volumeHandle": "v" },
+                "persistentVolumeReclaimPolicy": "Delete",
                 "claimRef": { "namespace": NS, "name": "db" },
             },
             "status": { "phase": phase },
@@ -50,6 +52,8 @@ async fn a_kept_volume_has_its_claims_labels_and_outlives_its_last_snapshot() {
     let kept = Kept::of(&world.volume("v")).unwrap().unwrap();
     assert_eq!((kept.keep_s, kept.persistent_volume.uid()), (3600, None));
     assert_eq!(kept.claim.labels()["app"], "new");
+    assert_eq!(json!(kept.claim.annotations()), json!({ "meta.helm.sh/release-name": "shop" }));
+    assert_eq!(json!(kept.claim)["spec"]["dataSource"]["name"], "n");
     assert_eq!(json!(kept.claim)["spec"]["resources"]["requests"]["storage"], "64Mi");
     assert_eq!(world.publish("a", Mode::SingleNodeWriter).await.unwrap_err().code(), Code::NotFound);
 }
@@ -77,4 +81,29 @@ async fn a_late_deletion_spares_a_volume_that_is_bound_again() {
         assert_eq!(delete::volume(&world.controller(), "v").await.unwrap_err().code(), Code::FailedPrecondition);
         assert!(records::is_live(&world.volume("v")));
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn deleting_a_second_persistent_volume_spares_the_volume_of_the_first() {
+    let world = provisioned(Some("Bound")).await;
+    let mut second: PersistentVolume = world.sim.get("", "v").unwrap();
+    second.metadata = kube::api::ObjectMeta { name: Some(String::from("copy")), ..Default::default() };
+    second.status.as_mut().unwrap().phase = Some(String::from("Released"));
+    world.sim.insert(&second).unwrap();
+    delete::volume(&world.controller(), "v").await.unwrap();
+    assert!(records::is_live(&world.volume("v")));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_snapshot_outlives_the_definition_of_volume_snapshots() {
+    let world = provisioned(None).await;
+    world.snapshot("s").await.unwrap();
+    let mut definition = ballast_api::k8s::crds().remove(0);
+    definition.metadata.name = Some(String::from("volumesnapshots.snapshot.storage.k8s.io"));
+    definition.finalizers_mut().push(String::from("cleanup"));
+    let api = kube::Api::all(world.sim.client("administrator"));
+    api.create(&Default::default(), &definition).await.unwrap();
+    api.delete(&definition.name_any(), &Default::default()).await.unwrap();
+    delete::snapshot(&world.controller(), "v@s").await.unwrap();
+    assert!(crate::controller::snapshots::find(&world.controller(), "v", "s").await.unwrap().is_some());
 }
