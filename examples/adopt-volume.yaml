@@ -1,4 +1,5 @@
-# Adopts a volume that exists only in its pools; see docs/operate/recovery.md.
+# Adopts a volume by hand. Prefer `kubectl ballast adopt`; see docs/operate/recovery.md.
+# Leave out the objects that still exist.
 # Replace volume-name, volume-id and pool-claim, and adjust the size, replica count and PVC.
 apiVersion: openebs.io/v1alpha1
 kind: CStorVolume

@@ -76,4 +76,8 @@ pub enum Error {
     /// A standby was not cloned, rewound or promoted.
     #[error("{0}")]
     Standby(String),
+    /// A volume was not adopted, purged or salvaged.
+    #[doc(hidden)]
+    #[error("{0}")]
+    Recovery(String),
 }

@@ -1,6 +1,8 @@
 //! The kubectl plugin. It returns its output as text that is safe for a terminal. [`Session::run`] only reads.
 
 #[cfg(feature = "kubernetes")]
+mod adopt;
+#[cfg(feature = "kubernetes")]
 mod args;
 #[cfg(feature = "kubernetes")]
 mod bundle;
@@ -32,6 +34,8 @@ mod output;
 #[cfg(feature = "kubernetes")]
 mod revert;
 #[cfg(feature = "kubernetes")]
+mod salvage;
+#[cfg(feature = "kubernetes")]
 mod scope;
 #[cfg(feature = "kubernetes")]
 mod session;
@@ -50,6 +54,9 @@ mod values;
 mod version;
 
 #[cfg(feature = "kubernetes")]
+#[doc(hidden)]
+pub use adopt::Adopt;
+#[cfg(feature = "kubernetes")]
 pub use args::{Command, Format, Options, Subject};
 #[cfg(feature = "kubernetes")]
 pub use error::Error;
@@ -64,6 +71,9 @@ pub use namespaces::RestoreNamespace;
 pub use output::Output;
 #[cfg(feature = "kubernetes")]
 pub use revert::{Change, How};
+#[cfg(feature = "kubernetes")]
+#[doc(hidden)]
+pub use salvage::Salvage;
 #[cfg(feature = "kubernetes")]
 pub use session::Session;
 #[cfg(feature = "kubernetes")]

@@ -1,14 +1,18 @@
 //! The verdict on a cluster: a pure function of what was seen, and of what was not.
 
 use std::cmp::Reverse;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::model::{BackupState, Health, Node, Overview, Problem, State, Volume};
 
 impl Overview {
     /// Sets `health` and `problems` from the other fields. A collector calls it last.
     pub fn judge(&mut self) {
-        let mut problems = Vec::new();
+        self.judge_with(&BTreeMap::new(), Vec::new());
+    }
+
+    /// `held` has the severity of each volume that is Offline on purpose. `problems` are those that no field shows.
+    pub(crate) fn judge_with(&mut self, held: &BTreeMap<String, Health>, mut problems: Vec<Problem>) {
         let mut add = |severity, subject: String, message: String, next_step: Option<&String>| {
             problems.push(Problem { severity, subject, message, next_step: next_step.cloned() });
         };
@@ -34,6 +38,7 @@ impl Overview {
         }
         for volume in self.volumes.iter().filter(|volume| is_wrong(volume.state) || volume.read_only) {
             let severity = match (volume.state, volume.read_only) {
+                (State::Offline, _) if held.contains_key(&volume.name) => held[&volume.name],
                 (State::Offline, _) | (_, true) => Health::Critical,
                 (State::Unknown, false) => Health::Unknown,
                 _ => Health::Degraded,
@@ -53,6 +58,7 @@ impl Overview {
                 add(Health::Degraded, format!("backup {namespace}{}", backup.name), message, None);
             }
         }
+        problems.retain(|problem| problem.severity != Health::Healthy);
         problems.sort_by_key(|problem| Reverse(problem.severity));
         self.health = problems.first().map_or(Health::Healthy, |problem| problem.severity);
         self.problems = problems;

@@ -40,6 +40,10 @@ pub(crate) enum KubectlCommand {
     Standby(ballast_kubectl::Standby),
     /// Bring back a deleted PVC whose class has keepDeleted, or list the kept volumes
     Undelete(ballast_kubectl::Undelete),
+    /// Bring back the pools, volumes, PVCs, snapshots and standbys whose objects were lost
+    Adopt(ballast_kubectl::Adopt),
+    /// Restart a volume from one replica after it lost its quorum or forked (last resort; may lose writes)
+    Salvage(ballast_kubectl::Salvage),
     /// Serve a read-only web dashboard for the cluster
     Dashboard(ListenArg),
 }

@@ -7,7 +7,7 @@ use std::collections::HashSet;
 
 use ballast_api::Frontend;
 use ballast_overview::Overview;
-use ballast_overview::kubernetes::{COMPONENT, Collector, Detail, FetchError, PART_OF, Query, SNAPSHOT_API};
+use ballast_overview::kubernetes::{COMPONENT, Collector, Detail, FetchError, ORPHANS, PART_OF, Query, SNAPSHOT_API};
 use ballast_overview::model::{Event, Gap};
 use futures_util::future::try_join_all;
 use kube::ResourceExt as _;
@@ -116,6 +116,10 @@ pub(crate) async fn run(collector: &Collector) -> Vec<Check> {
     };
     let mut checks = cluster::checks(&facts);
     checks.extend(nodes::checks(&facts));
+    for problem in facts.overview.problems.iter().filter(|problem| problem.subject == ORPHANS) {
+        let detail = format!("{}. {}", problem.message, problem.next_step.as_deref().unwrap_or_default());
+        checks.push(check(ORPHANS, Ok((Verdict::Failed, detail))));
+    }
     checks
 }
 

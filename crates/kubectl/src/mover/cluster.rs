@@ -3,7 +3,10 @@
 use std::fmt::Debug;
 use std::time::Duration;
 
+use ballast_api::k8s::{CStorVolume, labels};
+use ballast_overview::kubernetes::{DRIVER, Fetcher, locate};
 use k8s_openapi::NamespaceResourceScope;
+use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use kube::api::{DeleteParams, ListParams, Patch, PatchParams, PostParams, Preconditions};
 use kube::{Api, Client, Resource, ResourceExt as _};
 use serde::Serialize;
@@ -38,6 +41,29 @@ impl Cluster {
 
     pub(crate) fn all<K: Object>(&self) -> Api<K> {
         Api::all(self.client.clone())
+    }
+
+    /// The namespace that Ballast is installed in.
+    pub(crate) async fn ballast_namespace(&self, options: &Options) -> Result<String, Error> {
+        match &options.ballast_namespace {
+            Some(namespace) => Ok(namespace.clone()),
+            None => Ok(locate(&Fetcher::new(self.client.clone(), self.request_timeout)).await?),
+        }
+    }
+
+    /// The CStorVolume that a PVC is bound to.
+    pub(crate) async fn volume_of(
+        &self,
+        namespace: &str,
+        claim: &str,
+        options: &Options,
+    ) -> Result<CStorVolume, Error> {
+        let none = || Error::NoMatch(format!("no PVC {namespace}/{claim} is bound to a volume of Ballast"));
+        let claim = self.get(&self.within::<PersistentVolumeClaim>(namespace), claim).await?;
+        let name = claim.and_then(|claim| claim.spec?.volume_name).ok_or_else(none)?;
+        let persistent = self.get(&self.all::<PersistentVolume>(), &name).await?.ok_or_else(none)?;
+        let name = volume_name(&persistent).ok_or_else(none)?;
+        self.get(&self.within(&self.ballast_namespace(options).await?), name).await?.ok_or_else(none)
     }
 
     /// A refusal by the API server is [`Error::Request`] with its status code.
@@ -106,6 +132,13 @@ impl Cluster {
         let (doing, params) = (format!("delete {} {name}", K::kind(&())), DeleteParams::default().preconditions(only));
         unless(&[404, 409], self.call(&doing, async || api.delete(&name, &params).await).await)
     }
+}
+
+/// The name of the CStorVolume, whether the PersistentVolume uses the CSI driver or Kubernetes' iSCSI plugin.
+pub(crate) fn volume_name(persistent: &PersistentVolume) -> Option<&str> {
+    let spec = persistent.spec.as_ref()?;
+    let handle = spec.csi.as_ref().filter(|csi| csi.driver == DRIVER).map(|csi| csi.volume_handle.as_str());
+    handle.or_else(|| spec.iscsi.as_ref()?.iqn.strip_prefix(labels::IQN_PREFIX))
 }
 
 /// Treats a refusal with one of these status codes as a success.

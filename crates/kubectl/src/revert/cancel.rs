@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
+use ballast_api::Cause;
 use ballast_api::k8s::VolumeRevert;
+use ballast_api::k8s::conditions::has_cause;
 use ballast_api::k8s::revert::COMPLETED;
 use futures_util::StreamExt as _;
 use kube::ResourceExt as _;
@@ -52,11 +54,21 @@ impl Run<'_> {
                 output = Some(Output::default());
             }
         }
+        if let Some(message) = self.abandoned_revert().await {
+            return Err(Error::Revert(self.flags.apply(&format!("PVC {} is not served: {message}", self.how.claim))));
+        }
         output.ok_or_else(|| {
             let back = all.last().and_then(|last| self.way_back(last));
             let back = back.map(|back| format!("; to undo the last one, run {back}")).unwrap_or_default();
             Error::Revert(self.flags.apply(&format!("PVC {} has no unfinished revert{back}", self.how.claim)))
         })
+    }
+
+    /// The status of the PVC's volume, if a revert has left it incomplete and this account may read that.
+    async fn abandoned_revert(&self) -> Option<String> {
+        let cluster = Cluster::new(self.client.clone(), self.options);
+        let status = cluster.volume_of(&self.namespace, &self.how.claim, self.options).await.ok()?.status?;
+        has_cause(&status.conditions, Cause::RevertAbandoned).then_some(status.message)
     }
 
     /// A deleted revert with its last status, which exists too briefly for a poll to see it.

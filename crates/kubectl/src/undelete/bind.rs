@@ -63,16 +63,25 @@ fn is_for(persistent: &PersistentVolume, claim: &PersistentVolumeClaim) -> bool 
 
 fn new_claim(volume: &KeptVolume, name: &str) -> serde_json::Result<PersistentVolumeClaim> {
     let spec = volume.kept.persistent_volume.spec.clone().unwrap_or_default();
-    let requests = volume.kept.claim.spec.clone().and_then(|claim| claim.resources?.requests);
+    let old = volume.kept.claim.spec.clone().unwrap_or_default();
+    let requests = old.resources.and_then(|resources| resources.requests);
+    // Under another name, it is not the object that Helm or kubectl has created.
+    let mut annotations = volume.kept.claim.annotations().clone();
+    annotations.retain(|_, _| name == volume.kept.claim.name_any());
+    annotations.insert(UNDELETED.to_owned(), volume.object.uid().unwrap_or_default());
     serde_json::from_value(json!({
         "metadata": {
             "name": name,
             "namespace": volume.namespace(),
             "labels": volume.kept.claim.labels(),
-            "annotations": {UNDELETED: volume.object.uid()},
+            "annotations": annotations,
         },
         "spec": {
             "accessModes": spec.access_modes,
+            // With a volume's name, these have no effect.
+            "dataSource": old.data_source,
+            "dataSourceRef": old.data_source_ref,
+            "selector": old.selector,
             "resources": {"requests": requests.as_ref().or(spec.capacity.as_ref())},
             // Without the field, Kubernetes would fill in the default class.
             "storageClassName": spec.storage_class_name.unwrap_or_default(),

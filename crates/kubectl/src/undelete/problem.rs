@@ -12,7 +12,10 @@ pub(super) enum Problem {
     Ambiguous(Vec<String>),
     #[error("this destroys the data of volume {0}; add --yes to confirm")]
     Unconfirmed(String),
-    #[error("PVC {0} exists; choose another name with --as")]
+    #[error(
+        "PVC {0} exists; choose another name with --as. If a StatefulSet has created it as a replacement, scale that \
+         down, delete the PVC, and repeat the command with --volume"
+    )]
     ClaimExists(String),
     #[error("the volume is being undeleted as PVC {0}; finish that with --as {0}, or delete that PVC")]
     Unfinished(String),

@@ -1,5 +1,6 @@
 //! The plugin's commands against the simulated API server.
 
+mod adopt;
 mod advice;
 mod bundle;
 mod cluster;

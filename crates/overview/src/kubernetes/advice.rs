@@ -91,11 +91,22 @@ pub(super) fn volume(
         let see = full.unwrap_or_else(|| String::from("See `kubectl ballast pools`."));
         return Some(format!("Free space in the full pool, or add a device to it. {see}"));
     }
-    if matches!(volume.state, State::Healthy | State::Deleting) {
+    let has = |cause| diagnosis.causes.contains(&cause);
+    // The cause of a failed hold names the next step.
+    let is_only_held = matches!(diagnosis.causes[..], [cause] if cause.is_planned());
+    if matches!(volume.state, State::Healthy | State::Deleting)
+        || is_only_held
+        || has(Cause::RestoreFailed)
+        || has(Cause::RevertAbandoned)
+    {
         return None;
     }
-    if diagnosis.target_not_serving || diagnosis.nfs_server_blocked {
-        let part = if diagnosis.target_not_serving { "target" } else { "NFS server" };
+    if let (true, Some(claim), Some(namespace)) = (has(Cause::ReplicaKept), &volume.pvc, &volume.namespace) {
+        let discard = format!("kubectl ballast salvage {} -n {} --discard POOL", quote(claim), quote(namespace));
+        return Some(format!("Check the volume's data. Then free each pool that keeps a replica with `{discard}`."));
+    }
+    if has(Cause::TargetNotServing) || diagnosis.nfs_server_blocked {
+        let part = if diagnosis.nfs_server_blocked { "NFS server" } else { "target" };
         return Some(format!(
             "Find out why its {part} is not serving: `kubectl -n {namespace} describe replicasets,pods -l {}={}`.",
             labels::PERSISTENT_VOLUME,
@@ -114,13 +125,17 @@ pub(super) fn volume(
         (None, None) => None,
     };
     let has_lost_replica = volume.replicas.iter().any(|replica| replica.state == State::Offline);
-    Some(match (volume.state, restore) {
+    let state = if diagnosis.held().is_some() { State::Degraded } else { volume.state };
+    Some(match (state, restore) {
         (State::Rebuilding, _) => String::from("Wait for the rebuild. The volume stays in service."),
         (State::Offline, Some(restore)) => {
             format!("{restore} If the disks are lost, {}", last_resort(volume, &down, namespace))
         }
         (State::Offline, None) if has_lost_replica => {
             format!("If its offline replicas cannot return, {}", last_resort(volume, &down, namespace))
+        }
+        (State::Offline, None) if has(Cause::NoLeader) || has(Cause::NoQuorum) => {
+            String::from("Its pools run. If this persists, check the network between them, and their NetworkPolicies.")
         }
         (State::Degraded, Some(restore)) => {
             format!("{restore} If it stays down, the operator rebuilds the replica in another pool, if one is free.")

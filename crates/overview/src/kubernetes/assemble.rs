@@ -10,7 +10,7 @@ use super::advice::Host;
 use super::fetch::FetchError;
 use super::nodes::{Attached, Nodes};
 use super::objects::{self, non_empty, short_bytes, time_ms};
-use super::{COMPONENT, Listed, advice, departure, volumes};
+use super::{COMPONENT, Listed, advice, departure, orphans, volumes};
 use crate::model::{Backup, BackupState, Component, Event, Gap, Node, Overview, Pool, State};
 use crate::names::use_claim_names;
 
@@ -55,6 +55,7 @@ impl Gaps {
 
 pub(super) fn overview(seen: Seen, cluster: &str, namespace: &str, now_ms: u64) -> Overview {
     let mut gaps = Gaps::default();
+    let are_volumes_listed = seen.volumes.is_ok();
     let listed_volumes = gaps.take("volumes", true, seen.volumes);
     let listed_pools = gaps.take("pools", true, seen.pools);
     let stale = match seen.lease {
@@ -110,8 +111,11 @@ pub(super) fn overview(seen: Seen, cluster: &str, namespace: &str, now_ms: u64) 
         contents: gaps.take("snapshots", false, seen.contents),
         snapshots: gaps.take("snapshots", false, seen.snapshots),
     };
-    let mut volumes = Vec::new();
+    let persistent = if are_volumes_listed { &related.persistent_volumes[..] } else { &[] };
+    let orphans = orphans::problems(&listed_volumes, persistent, &listed_pools);
+    let (mut volumes, mut held) = (Vec::new(), BTreeMap::new());
     for (mut volume, diagnosis) in volumes::assemble(&listed_volumes, &related, &pools) {
+        held.extend(diagnosis.held().map(|severity| (volume.name.clone(), severity)));
         if stale.is_some() {
             outdate(&mut volume.state, &mut volume.cause);
             volume.since_ms = None;
@@ -150,7 +154,7 @@ pub(super) fn overview(seen: Seen, cluster: &str, namespace: &str, now_ms: u64) 
         events,
         ..Overview::default()
     };
-    overview.judge();
+    overview.judge_with(&held, orphans);
     overview
 }
 

@@ -8,6 +8,7 @@ mod io;
 mod locate;
 mod nodes;
 mod objects;
+mod orphans;
 mod pods;
 mod replica_ids;
 mod volumes;
@@ -23,6 +24,8 @@ pub use ballast_share::records::Server as NfsServer;
 use self::assemble::Seen;
 pub use self::fetch::{FetchError, Fetcher, Query};
 pub use self::locate::{LocateError, is_namespace_name, locate};
+#[doc(hidden)]
+pub use self::orphans::SUBJECT as ORPHANS;
 pub use self::replica_ids::ReplicaIds;
 use crate::command::Flags;
 use crate::model::{Event, Gap, IoSample, Overview, now_ms};
@@ -224,6 +227,10 @@ impl Collector {
         let troubled = volumes.iter().flatten().filter(|volume| volumes::is_troubled(volume));
         let names: Vec<&str> = troubled.map(|volume| volume.metadata.name.as_str()).collect();
         let replicas = match names.len() {
+            // If the volumes were lost with their pools, only the PersistentVolumes show that.
+            0 if volumes.as_ref().is_ok_and(Vec::is_empty) => {
+                return (volumes, Ok(Vec::new()), self.fetcher.list(persistent).await);
+            }
             0 => return (volumes, Ok(Vec::new()), Ok(Vec::new())),
             // A longer name is not a valid label value.
             1..=MAX_SELECTED if names.iter().all(|name| name.len() <= 63) => {

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use ballast_api::Cause;
 use ballast_api::k8s::backup::RESTORING;
-use ballast_api::k8s::conditions::{has_cause, is_read_only};
+use ballast_api::k8s::conditions::{causes, has_cause, is_read_only};
 use ballast_api::k8s::records::{Record as _, SNAPSHOTS_ONLY, WITNESS};
 use ballast_api::k8s::standby::STANDBY;
 use ballast_api::k8s::undelete::KEPT;
@@ -14,15 +14,27 @@ use ballast_share::records::{Server, ServerState};
 
 use super::DRIVER;
 use super::objects::{self, non_empty, short_bytes, time_ms};
-use crate::model::{Pool, Rebuild, Replica, Snapshot, State, Volume};
+use crate::model::{Health, Pool, Rebuild, Replica, Snapshot, State, Volume};
 
 /// The causes that change the advice for a volume. The model has only their text.
 pub(super) struct Diagnosis {
-    pub(super) target_not_serving: bool,
-    /// The volume is healthy but for its NFS server.
+    pub(super) causes: Vec<Cause>,
+    /// The volume is served but for its NFS server.
     pub(super) nfs_server_blocked: bool,
     /// The pools of the replicas whose rebuild is stalled.
     pub(super) stalled_pools: Vec<String>,
+}
+
+impl Diagnosis {
+    /// The severity of a volume that is Offline on purpose. A standby with all its replicas is no problem.
+    pub(super) fn held(&self) -> Option<Health> {
+        let is_standby = self.causes == [Cause::Standby];
+        self.causes.iter().any(|cause| cause.is_planned()).then_some(if is_standby {
+            Health::Healthy
+        } else {
+            Health::Degraded
+        })
+    }
 }
 
 pub(super) struct Related {
@@ -78,8 +90,11 @@ fn diagnose(volume: &objects::Volume, replicas: &[&objects::Replica]) -> Diagnos
     let pools = stalled.filter_map(|replica| replica.metadata.label(labels::REPLICA_POOL_NAME));
     let status = volume.status.as_ref();
     Diagnosis {
-        target_not_serving: status.is_some_and(|status| has_cause(&status.conditions, Cause::TargetNotServing)),
-        nfs_server_blocked: has_blocked_server(volume) && status.is_some_and(|status| status.phase == "Healthy"),
+        causes: status.iter().flat_map(|status| causes(&status.conditions)).collect(),
+        nfs_server_blocked: has_blocked_server(volume)
+            && status.is_some_and(|status| {
+                status.phase == "Healthy" || has_cause(&status.conditions, Cause::TargetNotServing)
+            }),
         stalled_pools: pools.map(str::to_owned).collect(),
     }
 }
@@ -151,13 +166,17 @@ fn volume(listed: &objects::Volume, persistent: Option<&objects::PersistentVolum
     } else {
         matches!(phase, Some("Released" | "Available" | "Failed")).then_some("its PersistentVolume is not bound")
     };
+    // An older operator has no cause for a hold. After a failure, the annotations would mislead.
+    let has_failed =
+        [Cause::RestoreFailed, Cause::RevertAbandoned].iter().any(|cause| has_cause(&status.conditions, *cause));
+    let held_by = |key| meta.annotation(key).filter(|_| !has_failed);
     let causes = [
         non_empty(&status.message),
-        meta.annotation(RESTORING).map(|_| match meta.label(STANDBY) {
+        held_by(RESTORING).map(|_| match meta.label(STANDBY) {
             Some(standby) => format!("it follows backups for VolumeStandby {standby}"),
             None => String::from("it is being restored from a backup"),
         }),
-        meta.annotation(labels::REVERTING).map(|revert| format!("VolumeRevert {revert} holds it")),
+        held_by(labels::REVERTING).map(|revert| format!("VolumeRevert {revert} holds it")),
         kept.map(|kept| match &pvc {
             Some(pvc) => format!("{kept}; its claim was {pvc}"),
             None => kept.to_owned(),

@@ -38,6 +38,11 @@ async fn execute(args: KubectlArgs) -> anyhow::Result<()> {
             show(standby.run(&args.options, &progress, &agrees).await?, "").map(drop)
         }
         KubectlCommand::Undelete(undelete) => show(undelete.run(&args.options).await?, "").map(drop),
+        KubectlCommand::Adopt(adopt) => show(adopt.run(&args.options, &progress).await?, "").map(drop),
+        KubectlCommand::Salvage(salvage) => {
+            let agrees = |question: &str| confirm::is_interactive() && confirm::agrees(question).unwrap_or(false);
+            show(salvage.run(&args.options, &progress, &agrees).await?, "").map(drop)
+        }
         KubectlCommand::Dashboard(address) => {
             serve(&Session::connect(&args.options).await?, Dashboard::bind(address.listen)?).await
         }
