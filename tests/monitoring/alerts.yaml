@@ -35,12 +35,18 @@ tests:
       - {series: 'ballast_volume_cause{volume="d", cause="Standby"}', values: '1+0x90'}
       - {series: 'ballast_volume_cause{volume="d", cause="ReplicasMissing"}', values: '1+0x90'}
     promql_expr_test:
-      - expr: sum by (alertname, volume) (ALERTS{alertname=~"BallastVolume(Offline|Degraded|NotReady)", alertstate="firing"})
+      - expr: sum by (volume) (ALERTS{alertname="BallastVolumeOffline", alertstate="firing"})
         eval_time: 16m
         exp_samples:
-          - {labels: '{alertname="BallastVolumeOffline", volume="a"}', value: 1}
-          - {labels: '{alertname="BallastVolumeNotReady", volume="b"}', value: 1}
-          - {labels: '{alertname="BallastVolumeDegraded", volume="d"}', value: 1}
+          - {labels: '{volume="a"}', value: 1}
+      - expr: sum by (volume) (ALERTS{alertname="BallastVolumeNotReady", alertstate="firing"})
+        eval_time: 16m
+        exp_samples:
+          - {labels: '{volume="b"}', value: 1}
+      - expr: sum by (volume) (ALERTS{alertname="BallastVolumeDegraded", alertstate="firing"})
+        eval_time: 16m
+        exp_samples:
+          - {labels: '{volume="d"}', value: 1}
   - name: "BallastVolumeDegraded: a short repair is silent"
     interval: 1m
     input_series:

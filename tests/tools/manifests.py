@@ -149,7 +149,8 @@ def check_installation(where, all_documents, crds):
                     fault(where, f'{kind} {name}: there is no account {subject["name"]}')
     for name, role in by_kind.get("ClusterRole", {}).items():
         for rule in role["rules"]:
-            if rule["resources"] == ["customresourcedefinitions"]:
+            only_reads_some = rule["verbs"] == ["get"] and rule.get("resourceNames")
+            if rule["resources"] == ["customresourcedefinitions"] and not only_reads_some:
                 wanted = {crd["metadata"]["name"] for crd in crds}
                 if set(rule.get("resourceNames", [])) != wanted:
                     fault(where, f"ClusterRole {name} does not name our definitions exactly")

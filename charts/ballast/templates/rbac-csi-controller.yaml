@@ -34,6 +34,11 @@ rules:
   # A VolumeSnapshot that is deleted with its CRD keeps its data.
   - apiGroups: [apiextensions.k8s.io]
     resources: [customresourcedefinitions]
+    resourceNames:
+      - volumegroupsnapshotcontents.groupsnapshot.storage.k8s.io
+      - volumegroupsnapshots.groupsnapshot.storage.k8s.io
+      - volumesnapshotcontents.snapshot.storage.k8s.io
+      - volumesnapshots.snapshot.storage.k8s.io
     verbs: [get]
   # csi-provisioner. It puts finalizers on the source of a clone or restore.
   - apiGroups: [""]

@@ -177,6 +177,12 @@ rules:
   # An object that is deleted with its CRD keeps its data.
   - apiGroups: [apiextensions.k8s.io]
     resources: [customresourcedefinitions]
+    resourceNames:
+      - cstorpoolclusters.cstor.openebs.io
+      - cstorpools.openebs.io
+      - cstorvolumereplicas.openebs.io
+      - cstorvolumes.openebs.io
+      - storagepoolclaims.openebs.io
     verbs: [get]
   # Its own.
   - apiGroups: [""]

@@ -7,7 +7,7 @@
 use ballast_api::ReplicaRole;
 use ballast_api::control::{Member, ReplicaStatus, RetireReplicaRequest, VolumeRef};
 
-use crate::internal::lineage;
+use crate::lineage;
 use crate::view::{Group, Replica, View};
 
 /// The request that deletes a former member of `group`. Without a group, it deletes only a replica that

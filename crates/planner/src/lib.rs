@@ -25,10 +25,14 @@ pub mod gate;
 pub mod internal;
 pub mod layout;
 pub mod leader;
+#[doc(hidden)]
+pub mod lineage;
 pub mod locality;
 pub mod moves;
 pub mod placement;
 pub mod repair;
 pub mod step;
+#[cfg(test)]
+mod testing;
 pub mod view;
 pub mod witness;

@@ -11,11 +11,12 @@ source "$K8S_LIB/csi.sh"
 source "$K8S_LIB/backup-objects.sh"
 
 readonly CRDS=$K8S_DIR/../../charts/ballast/crds
-writes=0
 
 class() { csi_class "$NS-kept" "keepDeleted: 1h" "rewindWindow: 10m"; }
 writes_and_reads() {
-  writes=$((writes + 1))
+  local writes
+  echo >>"$SCRATCH/writes"
+  writes=$(wc -l <"$SCRATCH/writes")
   in_pod app "echo $writes >>/data/lines; sync; seq $writes | cmp - /data/lines; md5sum -c /data/sum"
 }
 # The objects of the chart that have this kind, as they are now.
@@ -55,8 +56,10 @@ for kind in $(kinds); do
   check "the pod writes on" writes_and_reads
   eventually 60 "older copies are restored" kubectl apply --server-side --force-conflicts --field-manager helm -f "$SCRATCH/older"
 done
+# The tokens of the former ServiceAccounts are invalid.
+check "the chart's pods restart" kubectl -n "$SPACE" delete pods -l 'app.kubernetes.io/instance=openebs,!app'
 check "the chart is whole again" install_ballast --reuse-values
-eventually 300 "the cluster is healthy" kubectl_ballast status
+eventually 300 "the cluster is healthy" status_has "Health: Healthy"
 
 check "the CStorVolume is deleted" kubectl -n "$SPACE" delete cstorvolume "$volume" --timeout=120s
 check "the pod writes on" writes_and_reads

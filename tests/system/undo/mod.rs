@@ -14,6 +14,7 @@ use rig::with_qemu;
 pub(crate) const TESTS: &[Test] = &[
     ("a_rewind_and_its_undo_survive_the_leader", || with_qemu(revert::rewind_and_undo)),
     ("a_killed_revert_is_never_served_and_can_be_finished", || with_qemu(revert::killed)),
+    ("a_cancelled_revert_spares_a_newer_snapshot", || with_qemu(revert::cancelled_after_a_newer_snapshot)),
     ("a_revert_that_does_not_fit_changes_nothing", || with_qemu(revert::full_pool)),
     ("a_revert_to_a_backup_checks_it_first", || with_qemu(revert::to_backup)),
     ("a_search_finds_the_second_before_a_discard", || with_qemu(find::discard)),

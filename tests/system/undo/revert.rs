@@ -152,6 +152,21 @@ pub(crate) fn killed() -> Result<()> {
     new.expect(&cluster, "disk")
 }
 
+pub(crate) fn cancelled_after_a_newer_snapshot() -> Result<()> {
+    let mut cluster = Cluster::start(Options::with_volumes(&[("other", "1Mi")]))?;
+    volume(&cluster, "create disk 18Mi --rewind-window 10m --rewind-budget 1Gi")?;
+    cluster.wait_whole(WAIT_TIMEOUT)?;
+    Model::fill(&cluster, 18 * MIB, 1)?;
+    volume(&cluster, "snapshot create disk old")?;
+    let new = Model::fill(&cluster, 18 * MIB, 2)?;
+    wait_unused(&cluster)?;
+    kill_midway(&cluster, &["--snapshot", "old"])?;
+    volume(&cluster, &format!("snapshot create disk newer --at @{}", next_second(&cluster)?))?;
+    volume(&cluster, "revert disk --cancel")?;
+    ensure!(snapshot_names(&cluster, "disk")? == ["old", "newer"]);
+    new.expect(&cluster, "disk")
+}
+
 pub(crate) fn full_pool() -> Result<()> {
     filled_by_a_neighbour()?;
     full_of_history()

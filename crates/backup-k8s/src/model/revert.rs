@@ -8,6 +8,7 @@ use ballast_api::k8s::records::Record;
 use ballast_api::k8s::revert::FINALIZER;
 use ballast_api::k8s::{CStorVolume, VolumeRevert, labels};
 use ballast_input::time;
+pub(crate) use ballast_planner::internal::revert::Stage;
 use jiff::Timestamp;
 use kube::ResourceExt as _;
 use serde::{Deserialize, Serialize};
@@ -40,23 +41,6 @@ pub(crate) struct Plan {
     pub(crate) can_undo: bool,
     #[serde(default)]
     pub(crate) stage: Stage,
-}
-
-/// Each stage is recorded before its first step.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase")]
-pub(crate) enum Stage {
-    /// No Job has been created.
-    Prepared,
-    /// A Job may have written. Plans of older operators have no stage.
-    #[default]
-    Copying,
-    /// The volume equals the source, and the base may be gone. It is too late to cancel.
-    Copied,
-    /// The copy was given up for this reason.
-    Undoing(String),
-    /// The volume is as it was, and the base may be gone.
-    Undone(String),
 }
 
 impl Record for Plan {

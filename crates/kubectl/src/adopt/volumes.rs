@@ -13,7 +13,7 @@ use super::Run;
 use super::objects::{name, rank};
 use super::plan::{self, Facts};
 use crate::error::Error;
-use crate::mover::cluster::{POLL, volume_name};
+use crate::mover::cluster::{POLL, unless, volume_name};
 
 /// How often to look whether the operator has found the volumes' replicas.
 const POLLS: u32 = 120;
@@ -214,7 +214,7 @@ impl Run<'_> {
         }
         let patch = json!({"metadata": {"annotations": {format!("{}{id}", labels::PENDING_DELETION): "true"}}});
         for pool in &pools {
-            self.cluster.merge(&self.cluster.all::<CStorPool>(), pool, &patch).await?;
+            unless(&[404], self.cluster.merge(&self.cluster.all::<CStorPool>(), pool, &patch).await)?;
         }
         Ok(name)
     }

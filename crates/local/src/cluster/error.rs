@@ -3,8 +3,8 @@
 use ballast_api::PoolId;
 
 use super::ClusterError;
+use super::model::MAX_REPLICAS;
 use super::placement::PlacementError;
-use super::repair_plan::MAX_REPLICAS;
 use crate::names::VolumeName;
 use crate::rpc::RpcError;
 use crate::size::ByteSize;

@@ -11,6 +11,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::names::VolumeName;
 
+/// The maximum replica count of a volume.
+pub(super) const MAX_REPLICAS: usize = 5;
+
 /// A pool that has responded at least once.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct PoolRecord {

@@ -8,8 +8,8 @@ use ballast_api::PoolId;
 use ballast_api::control::{self, AddLearnerRequest, ChangeVotersRequest, CreateReplicaRequest, RemoveLearnerRequest};
 
 use super::error::{RepairError, VolumeError};
-use super::model::Volume;
-use super::repair_plan::{Change, Decision, MAX_REPLICAS, Observed};
+use super::model::{MAX_REPLICAS, Volume};
+use super::repair_plan::{Change, Decision, Observed};
 use super::{Cluster, ClusterError, Location, Node};
 use crate::names::VolumeName;
 use crate::report::RepairProgress;

@@ -20,13 +20,10 @@ use ballast_planner::view::{Group, Replica, State, View};
 use super::Scans;
 use super::error::RepairError;
 use super::leader::{leader_among, replicas_of};
-use super::model::{Member, Position, Table, Volume};
+use super::model::{MAX_REPLICAS, Member, Position, Table, Volume};
 use super::placement::Candidates;
 use crate::report::RepairProgress;
 use crate::size::ByteSize;
-
-/// The maximum replica count of a volume.
-pub(super) const MAX_REPLICAS: usize = 5;
 
 /// One membership change.
 #[derive(Debug, PartialEq, Eq)]

@@ -12,8 +12,8 @@ use ballast_api::{BLOCK_SIZE, Frontend, ReplicaId, ReplicaRole, SnapshotId, Volu
 
 use super::error::{RepairError, SnapshotError, VolumeError};
 use super::leader::{Change, leader_of};
+use super::model::MAX_REPLICAS;
 use super::model::{Member, Origin, Phase, RepairState, Volume};
-use super::repair_plan::MAX_REPLICAS;
 use super::{Cluster, Location};
 use crate::backups::is_standby;
 use crate::names::VolumeName;

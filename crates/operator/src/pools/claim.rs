@@ -294,8 +294,8 @@ async fn delete(claims: &Api<StoragePoolClaim>, claim: &StoragePoolClaim, contex
     if volumes > 0 && !forced {
         let note = format!(
             "{volumes} volumes use the pools of this claim; delete their PersistentVolumeClaims first (and \
-             the CStorVolumes of retained volumes), or destroy their data with `kubectl annotate spc {name} \
-             {}=true`",
+             the PersistentVolumes and then the CStorVolumes of retained volumes), or destroy their data with \
+             `kubectl annotate spc {name} {}=true`",
             labels::FORCE_DELETE
         );
         context.publish_event(claim, true, "InUse", &note).await;

@@ -2,14 +2,16 @@
 
 use ballast_api::Cause;
 use ballast_api::k8s::backup::RESTORING;
+use ballast_api::k8s::records::{SNAPSHOTS_ONLY, is_set};
 use ballast_api::k8s::revert::{FAILED, FINALIZER};
+use ballast_api::k8s::undelete::KEPT;
 use ballast_api::k8s::{CStorVolume, VolumeRestore, VolumeRevert, labels};
 use ballast_planner::internal::verdict::Hold;
 use kube::ResourceExt as _;
 use kube::api::ListParams;
 use serde_json::Value;
 
-use super::usage::{claim_of, is_standby};
+use super::usage::{claim_of, is_bound, is_standby};
 use crate::api;
 use crate::context::Context;
 
@@ -33,13 +35,23 @@ pub(super) fn recorded(volume: &CStorVolume) -> Option<Hold> {
 
 /// The hold according to the object that holds the volume. If that cannot be read, no failure is assumed.
 pub(super) async fn current(volume: &CStorVolume, context: &Context) -> Option<Hold> {
-    let hold = recorded(volume)?;
+    let Some(hold) = recorded(volume) else { return deleted_but_bound(volume, context) };
     let failure = match hold.cause {
         Cause::Reverting => abandoned_revert(volume, context).await,
         Cause::Restoring => failed_restore(volume, context).await,
         _ => None,
     };
     failure.or(Some(hold))
+}
+
+/// An undelete has not finished, or an older copy of the CStorVolume has undone it.
+fn deleted_but_bound(volume: &CStorVolume, context: &Context) -> Option<Hold> {
+    let text = format!(
+        "its PVC is bound, but it is marked as deleted; repeat the undelete, or remove its annotations {SNAPSHOTS_ONLY} \
+         and {KEPT}"
+    );
+    (is_set(volume, SNAPSHOTS_ONLY) && is_bound(volume, context))
+        .then_some(Hold { cause: Cause::TargetNotServing, text })
 }
 
 async fn abandoned_revert(volume: &CStorVolume, context: &Context) -> Option<Hold> {

@@ -73,9 +73,7 @@ fn candidates(context: &Context) -> Vec<Candidate> {
     for volume in context.volumes.state() {
         let Some(Ok(kept)) = Kept::of(&volume) else { continue };
         // An administrator may have bound it by hand.
-        let is_bound = context.persistent_volumes_with(&volume.name_any()).iter().any(|persistent| {
-            persistent.status.as_ref().is_some_and(|status| status.phase.as_deref() == Some("Bound"))
-        });
+        let is_bound = usage::is_bound(&volume, context);
         let is_wanted = is_bound || volume.annotations().contains_key(UNDELETING) || !is_set(&volume, SNAPSHOTS_ONLY);
         if !is_wanted && volume.metadata.deletion_timestamp.is_none() {
             found.push(Candidate { volume, kept });

@@ -1,16 +1,18 @@
 //! Publishes the volumes that exist only in their pools, for `kubectl ballast adopt`.
 
 use std::collections::{BTreeSet, HashMap};
+use std::sync::Arc;
 use std::time::Duration;
 
 use ballast_api::k8s::orphan::{Found, Orphan};
-use ballast_api::k8s::{CStorVolume, labels};
+use ballast_api::k8s::{CStorPool, CStorVolume, labels};
 use ballast_api::{BlockCount, ReplicaId, VolumeId};
 use ballast_planner::internal::lineage;
 use k8s_openapi::api::apps::v1::Deployment;
 use k8s_openapi::api::core::v1::{ConfigMap, Service};
 use kube::ResourceExt as _;
 use kube::api::ListParams;
+use kube::runtime::reflector::Lookup;
 
 use super::description;
 use crate::api::{self, Object};
@@ -28,7 +30,10 @@ pub(crate) async fn run(context: &Context) {
     let mut published = HashMap::new();
     loop {
         tokio::time::sleep(INTERVAL).await;
-        let (ids, records) = (orphaned(context), records(context));
+        let (ids, all) = (orphaned(context), records(context));
+        let has_lost_pools = all.iter().any(|orphan| orphan.all("CStorPool").next().is_some());
+        let records: HashMap<_, _> =
+            all.into_iter().filter_map(|orphan| Some((orphan.volume.as_ref()?.id, orphan))).collect();
         published.retain(|id, _| ids.contains(id));
         for found in ids.iter().filter_map(|id| found(*id, context)) {
             let old = records.get(&found.id);
@@ -43,7 +48,7 @@ pub(crate) async fn run(context: &Context) {
             }
         }
         for found in records.into_values().filter_map(|orphan| orphan.volume).filter(|found| !ids.contains(&found.id)) {
-            if let Err(error) = withdraw(&found, context).await {
+            if let Err(error) = withdraw(&found, has_lost_pools, context).await {
                 tracing::warn!(volume = found.name, %error, "cannot delete the record of an orphaned volume; will retry");
             }
         }
@@ -64,13 +69,10 @@ fn orphaned(context: &Context) -> BTreeSet<VolumeId> {
     ids
 }
 
-fn records(context: &Context) -> HashMap<VolumeId, Orphan> {
+fn records(context: &Context) -> Vec<Orphan> {
     let prefix = lost::record_name("");
-    let maps = context
-        .config_maps
-        .state_filter(|map| kube::runtime::reflector::Lookup::name(map).is_some_and(|name| name.starts_with(&prefix)));
-    let orphans = maps.iter().filter_map(|map| Orphan::of(&map.unpack()));
-    orphans.filter_map(|orphan| Some((orphan.volume.as_ref()?.id, orphan))).collect()
+    let maps = context.config_maps.state_filter(|map| Lookup::name(map).is_some_and(|name| name.starts_with(&prefix)));
+    maps.iter().filter_map(|map| Orphan::of(&map.unpack())).collect()
 }
 
 /// `None` if no pool that responds holds the volume.
@@ -122,15 +124,19 @@ pub(super) async fn record(volume: &CStorVolume, context: &Context) -> Result<()
 }
 
 /// Deletes the record of a volume that has been adopted or purged. In the second case, its target goes too.
-async fn withdraw(found: &Found, context: &Context) -> Result<(), Error> {
+async fn withdraw(found: &Found, has_lost_pools: bool, context: &Context) -> Result<(), Error> {
     let objects = context.volumes_with_id(found.id);
     let is_adopted = objects.iter().any(|volume| {
         volume.metadata.deletion_timestamp.is_none() && volume.status.as_ref().is_some_and(|status| status.formed)
     });
-    let is_empty_of_it = |pool: &String| {
-        context.observations.fresh(pool).is_some() && context.observations.replica(pool, found.id).is_none()
+    let is_empty_of_it = |pool: &Arc<CStorPool>| {
+        let name = pool.name_any();
+        let is_observed = context.observations.fresh(&name).is_some() && pool.metadata.deletion_timestamp.is_none();
+        is_observed && context.observations.replica(&name, found.id).is_none()
     };
-    let is_purged = objects.is_empty() && !found.pools.is_empty() && found.pools.iter().all(is_empty_of_it);
+    // A pool that was deleted with its CRD still holds the volume.
+    let pools = context.pools.state();
+    let is_purged = objects.is_empty() && !has_lost_pools && !pools.is_empty() && pools.iter().all(is_empty_of_it);
     if is_purged && api::get(&context.own::<CStorVolume>(), &found.name).await?.is_none() {
         let dependents = ListParams::default().labels(&format!("{}={}", labels::PERSISTENT_VOLUME, found.name));
         delete_all(context.own::<Deployment>(), &dependents).await?;

@@ -12,6 +12,7 @@ use ballast_api::k8s::records::{
 };
 use ballast_api::k8s::{CStorVolume, CStorVolumeReplica};
 use ballast_api::{ReplicaId, ReplicaRole};
+use ballast_planner::internal::lineage::generation;
 use ballast_planner::internal::salvage::{Refusal, assess};
 use ballast_planner::view::{Replica, State, View};
 use k8s_openapi::api::apps::v1::Deployment;
@@ -24,7 +25,7 @@ use super::{objects, removal, target};
 use crate::api;
 use crate::context::Context;
 use crate::error::Error;
-use crate::ids::volume_id;
+use crate::ids::{pool_of, volume_id};
 
 pub(super) fn is_requested(volume: &CStorVolume) -> Result<bool, Error> {
     Ok(volume.annotations().contains_key(SALVAGE_FROM) || Salvage::read(volume)?.is_some_and(|salvage| !salvage.done))
@@ -167,7 +168,12 @@ impl Request<'_> {
         }
         // The new generation shows that the other replicas have to be kept.
         refresh_pool(context, &survivor.pool, &endpoint).await?;
-        for other in replicas.iter().filter(|other| other.name_any() != survivor.name) {
+        // An older copy of the CStorVolume may show a salvage as unfinished that has long had its rebuilds.
+        let is_former = |other: &&CStorVolumeReplica| {
+            let held = volume_id(volume).ok().and_then(|id| context.observations.replica(&pool_of(other), id));
+            other.name_any() != survivor.name && held.is_none_or(|held| generation(&held) < salvage.generation)
+        };
+        for other in replicas.iter().filter(is_former) {
             removal::delete_replica(volume, other, replicas, context).await?;
         }
         self.record(done).await?;

@@ -64,6 +64,12 @@ pub(super) fn claim_of(volume: &CStorVolume, context: &Context) -> Option<(Strin
     bound.and_then(|claim| claim.namespace.zip(claim.name)).or_else(noted)
 }
 
+/// Whether one of the volume's PersistentVolumes is bound.
+pub(super) fn is_bound(volume: &CStorVolume, context: &Context) -> bool {
+    let all = context.persistent_volumes_for(&volume.name_any());
+    all.iter().any(|one| one.status.as_ref().is_some_and(|status| status.phase.as_deref() == Some("Bound")))
+}
+
 /// The CSI controller's records of the volume's snapshots, by name. `None` if they are malformed.
 pub(super) fn snapshots(volume: &CStorVolume) -> Option<BTreeMap<String, Value>> {
     volume.annotations().get(SNAPSHOTS).map_or(Some(BTreeMap::new()), |text| serde_json::from_str(text).ok())

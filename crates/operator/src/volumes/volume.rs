@@ -161,7 +161,7 @@ pub(super) async fn reconcile(volume: Arc<CStorVolume>, context: Arc<Context>) -
     notes.extend(is_set(&volume, SNAPSHOTS_ONLY).then(|| kept::note(&volume)));
     let hold = hold::current(&volume, &context).await;
     // Nothing wakes the volume when its restore or revert fails.
-    needs_poll |= hold.as_ref().is_some_and(|hold| matches!(hold.cause, Cause::Restoring | Cause::Reverting));
+    needs_poll |= hold.as_ref().is_some_and(|hold| hold.cause != Cause::Standby);
     // The notes below are no reason to delay a move.
     let is_settled = formed && next.step.is_none() && notes.is_empty() && hold.is_none();
     let share = share::reconcile(&volumes, &volume, &context).await;

@@ -95,3 +95,16 @@ async fn a_full_pool_costs_a_kept_volume_only_its_replica_there() {
     cluster.until("it has three replicas again", |c| c.data_plane.voters("old").len() == 3).await;
     operator.stop().await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_bound_volume_that_is_marked_as_kept_neither_expires_nor_is_healthy() {
+    let mut cluster = Cluster::new(1, 1);
+    let operator = cluster.start();
+    cluster.claim("cstor-pool", 1);
+    cluster.until_pools(1).await;
+    cluster.bind("old", "Delete");
+    cluster.annotated_volume("old", 1, &[(SNAPSHOTS_ONLY, "true"), (KEPT, r#"{"keepS": 60}"#)]);
+    sleep(Duration::from_secs(120)).await;
+    assert_eq!((is_kept(&cluster, "old"), &*cluster.phase("old")), (Some(true), "Offline"));
+    operator.stop().await;
+}

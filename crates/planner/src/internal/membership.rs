@@ -97,8 +97,8 @@ impl Goal {
 
 #[cfg(test)]
 mod tests {
-    use super::super::testing::status;
     use super::*;
+    use crate::testing::status;
     use crate::view::{Group, State};
 
     struct Free(Option<&'static str>);

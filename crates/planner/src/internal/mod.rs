@@ -12,7 +12,6 @@
 //! | [`space`] | Does a replica fit into a pool? |
 //! | [`verdict`] | Can an application use the volume or pool, and if not, why? |
 
-pub mod lineage;
 pub mod membership;
 pub mod removal;
 pub mod revert;
@@ -20,5 +19,4 @@ pub mod salvage;
 pub mod space;
 pub mod verdict;
 
-#[cfg(test)]
-mod testing;
+pub use crate::lineage;

@@ -3,8 +3,8 @@
 use ballast_api::control::{ReplicaStatus, RetireReplicaRequest, VolumeRef};
 use ballast_api::{ReplicaId, ReplicaRole};
 
-use super::lineage::{self, generation};
 use crate::gate;
+use crate::lineage::{self, generation};
 use crate::view::Group;
 
 /// Why a former member is not deleted by itself.
@@ -68,8 +68,8 @@ pub fn check_discard(held: &ReplicaStatus, pool: &[u8], group: Option<&Group>) -
 
 #[cfg(test)]
 mod tests {
-    use super::super::testing::{SALVAGED, status};
     use super::*;
+    use crate::testing::{SALVAGED, status};
 
     fn keepers(replica: u64, all: &[ReplicaStatus]) -> Result<Vec<u64>, Kept> {
         let request = retirement(VolumeRef { replica, ..VolumeRef::default() }, all.iter())?;

@@ -9,30 +9,34 @@
 //! The *base* is the snapshot of the volume's state before the revert.
 
 use ballast_api::standby::is_internal;
+use serde::{Deserialize, Serialize};
 
-/// How far a revert has come. No stage leads to an earlier one.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// How far a revert has come. Each stage is recorded before its first step, and none leads to an earlier one.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
 pub enum Stage {
     /// Nothing has been written.
     Prepared,
-    /// Part of the volume may have changed.
+    /// Part of the volume may have changed. A record without a stage must be taken for this.
+    #[default]
     Copying,
-    /// The volume equals the source. It is too late to cancel.
+    /// The volume equals the source, and the base may be gone. It is too late to cancel.
     Copied,
-    /// The copy was given up, and the volume must return to its base.
-    Undoing,
-    /// The volume is as it was.
-    Undone,
+    /// The copy was given up for this reason, and the volume must return to its base.
+    Undoing(String),
+    /// The volume is as it was, and the base may be gone.
+    Undone(String),
 }
 
-/// The stage after the copy has failed or was cancelled. `None` if the volume has to stay held, because its base
-/// does not show a complete state.
-pub fn after_failure(stage: Stage, has_complete_base: bool) -> Option<Stage> {
-    match stage {
-        _ if !has_complete_base => None,
-        Stage::Prepared | Stage::Undone => Some(Stage::Undone),
-        Stage::Copying | Stage::Undoing => Some(Stage::Undoing),
-        Stage::Copied => Some(Stage::Copied),
+impl Stage {
+    /// The stage after the copy has failed or was cancelled for `reason`.
+    #[must_use]
+    pub fn after_failure(&self, reason: String) -> Self {
+        match self {
+            Self::Prepared => Self::Undone(reason),
+            Self::Copying => Self::Undoing(reason),
+            Self::Copied | Self::Undoing(_) | Self::Undone(_) => self.clone(),
+        }
     }
 }
 
@@ -56,10 +60,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_failed_revert_is_undone_only_to_a_complete_base() {
-        assert_eq!(after_failure(Stage::Prepared, true), Some(Stage::Undone));
-        assert_eq!(after_failure(Stage::Copying, true), Some(Stage::Undoing));
-        assert_eq!(after_failure(Stage::Prepared, false), None);
+    fn only_a_revert_that_may_have_written_needs_an_undo() {
+        let after = [Stage::Prepared, Stage::Copying, Stage::Copied].map(|stage| stage.after_failure("why".into()));
+        assert_eq!(after, [Stage::Undone("why".into()), Stage::Undoing("why".into()), Stage::Copied]);
     }
 
     #[test]

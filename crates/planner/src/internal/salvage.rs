@@ -3,7 +3,7 @@
 use ballast_api::control::ReplicaStatus;
 use ballast_api::{ReplicaId, ReplicaRole};
 
-use super::lineage::{generation, is_superseded};
+use crate::lineage::{generation, is_superseded};
 use crate::view::Group;
 
 /// Why a volume is not salvaged.

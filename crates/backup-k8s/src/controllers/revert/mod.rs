@@ -184,8 +184,7 @@ async fn follow_plan(
     loop {
         let next = match plan.stage.clone() {
             Stage::Prepared | Stage::Copying => match copy(context, revert, status, &mut volume, &mut plan).await {
-                Err(Error::Failed(reason)) if plan.can_undo && plan.stage == Stage::Prepared => Stage::Undone(reason),
-                Err(Error::Failed(reason)) if plan.can_undo => Stage::Undoing(reason),
+                Err(Error::Failed(reason)) if plan.can_undo => plan.stage.after_failure(reason),
                 result => result?,
             },
             Stage::Undoing(reason) => {

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! withdraw from the targets -> take over and mark -> snapshot -> measure -> copy -> unmark -> serve again
-//! after an error: take over again -> roll back to the snapshot -> unmark -> serve again
+//! after an error: take over again -> return to the snapshot -> unmark -> serve again
 //! ```
 //! A command that is killed at any step leaves the volume unserved, and the next one starts from the top.
 
@@ -18,7 +18,7 @@ use ballast_local::names::VolumeName;
 use ballast_local::protocol::{self, RevertSource};
 use ballast_local::report::SnapshotReport;
 use ballast_overview::command::quote;
-use ballast_planner::internal::revert::{Undo, undo};
+use ballast_planner::internal::revert::{Stage, Undo, undo};
 use serde_json::json;
 
 use super::local::LocalVolume;
@@ -224,7 +224,8 @@ impl Reverted {
         let mut revert = self.take_over().await.map_err(unfinished)?;
         let is_fresh = earlier.is_none() && !revert.has_changed();
         if let Err(error) = self.copy(&mut revert, source, before, earlier).await {
-            if !is_fresh || revert.has_changed() {
+            let stage = if is_fresh && !revert.has_changed() { Stage::Prepared } else { Stage::Copying };
+            if let Stage::Undoing(_) = stage.after_failure(error.to_string()) {
                 drop(revert);
                 return Err(match self.undo().await {
                     Ok(()) => Undone { cause: error, volume: name.clone() }.into(),

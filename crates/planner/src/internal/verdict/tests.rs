@@ -2,7 +2,7 @@ use ballast_api::Cause;
 use ballast_api::control::{DamagedRange, PoolStatus, ReplicaStatus, SnapshotProgress};
 
 use super::*;
-use crate::internal::testing::{SALVAGED, status};
+use crate::testing::{SALVAGED, status};
 use crate::view::{Group, Replica, State, View};
 
 /// A served volume whose three replicas are current. Replica 1 leads.

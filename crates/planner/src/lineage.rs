@@ -73,8 +73,8 @@ pub fn leader<'a, P>(
 
 #[cfg(test)]
 mod tests {
-    use super::super::testing::{SALVAGED, status};
     use super::*;
+    use crate::testing::{SALVAGED, status};
 
     fn leader_of(all: &[ReplicaStatus], recorded: &[u64]) -> Option<u64> {
         let found = all.iter().map(|status| ((), status));

@@ -1,9 +1,9 @@
-//! Statuses for the tests of this module.
+//! Statuses for the tests of this crate.
 
 use ballast_api::control::{MemberStatus, ReplicaStatus};
 
 /// A replica with some log entries, whose `voters` are all current.
-pub(super) fn status(replica: u64, role: &str, term: u64, voters: &[u64]) -> ReplicaStatus {
+pub(crate) fn status(replica: u64, role: &str, term: u64, voters: &[u64]) -> ReplicaStatus {
     let voter = |id: &u64| MemberStatus {
         replica: *id,
         voter: true,
@@ -16,4 +16,4 @@ pub(super) fn status(replica: u64, role: &str, term: u64, voters: &[u64]) -> Rep
 }
 
 /// The first term after one salvage.
-pub(super) const SALVAGED: u64 = (1 << 32) + 1;
+pub(crate) const SALVAGED: u64 = (1 << 32) + 1;
