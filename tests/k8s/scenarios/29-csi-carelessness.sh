@@ -57,7 +57,7 @@ for kind in $(kinds); do
   eventually 60 "older copies are restored" kubectl apply --server-side --force-conflicts --field-manager helm -f "$SCRATCH/older"
 done
 # The tokens of the former ServiceAccounts are invalid.
-check "the chart's pods restart" kubectl -n "$SPACE" delete pods -l 'app.kubernetes.io/instance=openebs,!app'
+check "the chart's pods restart" kubectl -n "$SPACE" delete pods -l app.kubernetes.io/instance=openebs
 check "the chart is whole again" install_ballast --reuse-values
 eventually 300 "the cluster is healthy" status_has "Health: Healthy"
 

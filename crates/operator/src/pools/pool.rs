@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ballast_api::control::PoolStatus;
+use ballast_api::control::{PoolStatus, ReplicaStatus};
 use ballast_api::k8s::conditions::{IMPAIRED, problem};
 use ballast_api::k8s::config::{Config, PoolSettings};
 use ballast_api::k8s::pool::CStorPoolStatus;
@@ -370,6 +370,16 @@ fn cordon_blocker(pool: &CStorPool, context: &Context) -> Option<String> {
 /// The reason that the pool must not restart now, if any: one of its volumes is unhealthy, or
 /// another pool of those volumes is unresponsive, so their recorded health may be stale.
 fn restart_blocker(name: &str, context: &Context) -> Option<String> {
+    // Nothing shows whether an orphan has its other replicas.
+    let is_served_orphan = |replica: &&ReplicaStatus| {
+        context.cached(&context.volumes, &replica.name).is_none()
+            && context.cached(&context.deployments, &format!("{}-target", replica.name)).is_some()
+    };
+    let observation = context.observations.last(name);
+    if let Some(orphan) = observation.iter().flat_map(|observation| &observation.status.replicas).find(is_served_orphan)
+    {
+        return Some(format!("volume {} is served without a CStorVolume; adopt or purge it", orphan.name));
+    }
     let volumes: BTreeSet<String> =
         context.replicas_in(name).iter().map(|replica| replica.summary.volume.clone()).collect();
     let siblings = volumes.iter().flat_map(|volume| context.replicas_of(volume));
