@@ -49,6 +49,10 @@ pub(crate) const TESTS: &[Test] = &[
     ("a_removed_pool_hands_over_its_only_copies", removal::a_removed_pool_hands_over_its_only_copies),
     ("scale_and_drain_lose_no_write", repair::scale_and_drain_lose_no_write),
     ("a_corrupt_map_is_rebuilt_in_the_same_pool", repair::a_corrupt_map_is_rebuilt_in_the_same_pool),
+    (
+        "a_corrupt_map_of_an_only_replica_costs_its_range_until_that_is_written",
+        repair::a_corrupt_map_of_an_only_replica_costs_its_range_until_that_is_written,
+    ),
     ("a_volume_is_salvaged_from_its_last_pool", salvage::a_volume_is_salvaged_from_its_last_pool),
     ("a_returning_majority_does_not_undo_a_salvage", salvage::a_returning_majority_does_not_undo_a_salvage),
     ("an_export_has_every_acknowledged_write", salvage::an_export_has_every_acknowledged_write),

@@ -121,3 +121,27 @@ pub(crate) fn a_corrupt_map_is_rebuilt_in_the_same_pool() -> TestResult {
     }
     Ok(Outcome::Passed)
 }
+
+pub(crate) fn a_corrupt_map_of_an_only_replica_costs_its_range_until_that_is_written() -> TestResult {
+    skip_if!(no_qemu());
+    let mut cluster = start(1, 1)?;
+    let url = cluster.url("v");
+    io(&url, "write -P 1", 0..1)?;
+    io(&url, "write -P 2", 1..4)?;
+    cluster.stop()?;
+    corrupt_map(&cluster, "pool-0")?;
+    cluster.up()?;
+    ensure!(io(&url, "read -P 1", 0..1).is_err());
+    let is_degraded = |status: &serde_json::Value| status["volumes"][0]["state"] == "Degraded";
+    wait_status(&cluster, "the read is reported", is_degraded)?;
+    io(&url, "write -P 3", 0..1)?;
+    cluster.stop()?;
+    let _up = Degraded::up(&cluster)?;
+    wait_status(&cluster, "the damage is remembered", is_degraded)?;
+    io(&url, "read -P 3", 0..1)?;
+    ensure!(io(&url, "read -P 2", 1..2).is_err() && io(&url, "read -P 0", 1..2).is_err());
+    io(&url, "write -P 2", 1..2)?;
+    wait_status(&cluster, "the volume is healed", |status| status["volumes"][0]["state"] == "Healthy")?;
+    io(&url, "read -P 2", 1..4)?;
+    Ok(Outcome::Passed)
+}

@@ -92,8 +92,9 @@ fn open_locked(devices: Vec<Arc<PoolDevice>>, options: OpenOptions) -> Result<En
     let mut state = load(&meta, &devices, &options, label.pool_hash())?;
 
     let mut journal = state.journal().clone();
-    let mut replay = Replay::new(&mut state, &meta);
-    let reader = BatchReader { devices: &members.devices, layouts: &layouts };
+    let (reader, checkpointed) = (BatchReader { devices: &members.devices, layouts: &layouts }, journal.clone());
+    let list_written = || reader.written_blocks(checkpointed.clone());
+    let mut replay = Replay::new(&mut state, &meta, &list_written);
     let tail = reader.replay(&mut journal, clean, &mut |batch| replay.batch(batch))?;
     replay.finish(&tail, &devices)?;
     holes::load(&mut state, &meta, &devices)?;
@@ -106,7 +107,7 @@ fn open_locked(devices: Vec<Arc<PoolDevice>>, options: OpenOptions) -> Result<En
         tracing::info!(pool = %name, batches = replayed, "journal replayed");
     }
 
-    let has_lost = state.has_lost_replicas();
+    let has_unknown_frees = state.health().has_unknown_frees();
     let engine = Engine::new(label.pool, options, devices, Box::new(meta), state);
     if known < layouts.len() {
         // Before anything is written to the new devices; see `Journal::add_rings`.
@@ -115,8 +116,8 @@ fn open_locked(devices: Vec<Arc<PoolDevice>>, options: OpenOptions) -> Result<En
     } else if tail.is_unknown {
         // Before a new batch overwrites the evidence.
         checkpoint::write(&engine)?;
-    } else if has_lost {
-        // Before the lost replica's blocks are reused, because the next recovery might be able to read its map.
+    } else if has_unknown_frees {
+        // Before blocks are reused, because the next recovery might be able to read the damaged leaf.
         checkpoint::run(&engine)?;
     }
     Ok(engine)

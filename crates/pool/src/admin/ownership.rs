@@ -219,6 +219,8 @@ impl<'a> Checker<'a> {
                 continue;
             }
             if !dead.contains(&entry.addr()) {
+                // A lost leaf owned it. It must not count as free.
+                self.seen.claim(entry.addr());
                 let what = what();
                 self.report(format!("{owner}: block {:#x} of {what} has no owner", entry.addr()));
             }

@@ -203,6 +203,16 @@ impl BlockMap {
         Some(cached)
     }
 
+    /// Makes the next checkpoint store a version of a leaf again. Returns `false` if it is not in memory.
+    pub(crate) fn store_again(&mut self, number: u64, version: u32) -> bool {
+        let Some(cached) = self.leaves.get_mut(&number).filter(|cached| cached.version == version) else {
+            return self.lineage.past.contains_key(&(number, version));
+        };
+        cached.dirty = true;
+        self.dirty = true;
+        true
+    }
+
     /// Drops everything in memory, when a replay finds the map unreadable.
     pub(crate) fn discard(&mut self) {
         self.leaves.clear();

@@ -21,7 +21,7 @@ use ballast_api::VolumeId;
 use crate::error::{PoolError, Result};
 use crate::format::delta::Delta;
 use crate::format::leaf::{LEAF_BLOCKS, Leaf};
-use crate::format::root::{delta_key, key_after_leaf, leaf_key, leaf_of_key};
+use crate::format::root::{delta_key, key_after_leaf, leaf_key, leaf_of_key, slot_of_leaf_key};
 use crate::meta::{Change, MetaRead, MetaStore, Pair, stored_bytes_for};
 
 /// The number of newest versions that stay whole.
@@ -89,6 +89,34 @@ pub(crate) fn whole_versions(
 ) -> Result<Vec<(u64, u32)>> {
     let keys = meta.keys(&leaf_key(slot, from, 0), &leaf_key(slot, to, 0), limit)?;
     Ok(keys.iter().filter_map(|key| leaf_of_key(key)).collect())
+}
+
+/// The newest stored version of a leaf, or 0 if there is none. Its value may be damaged.
+pub(crate) fn newest_version(meta: &dyn MetaStore, slot: u32, number: u64) -> Result<u32> {
+    Ok(whole_versions(meta, slot, number, number + 1, usize::MAX)?.last().map_or(0, |(_, version)| *version))
+}
+
+/// The version and key of each stored value of a leaf, oldest first. No value is read.
+pub(crate) fn version_keys(meta: &dyn MetaStore, slot: u32, number: u64) -> Result<Vec<(u32, Vec<u8>)>> {
+    let mut keys = meta.keys(&leaf_key(slot, number, 0), &leaf_key(slot, number + 1, 0), usize::MAX)?;
+    keys.extend(meta.keys(&delta_key(slot, number, 0), &delta_key(slot, number + 1, 0), usize::MAX)?);
+    let mut all: Vec<_> = keys.into_iter().filter_map(|key| Some((leaf_of_key(&key)?.1, key))).collect();
+    all.sort_unstable();
+    Ok(all)
+}
+
+/// For a leaf with a damaged version, which cannot be relinked: deletes the versions that no view shows and no
+/// delta depends on. `is_shown` gets a version and the next one.
+pub(crate) fn prune(all: &[(u32, Vec<u8>)], is_shown: impl Fn(u32, u32) -> bool) -> Vec<Change> {
+    let (mut changes, mut follows_delta) = (Vec::new(), false);
+    for ((version, key), (next, _)) in all.iter().zip(all.iter().skip(1)) {
+        if follows_delta || is_shown(*version, *next) {
+            follows_delta = slot_of_leaf_key(key).is_none();
+        } else {
+            changes.push(Change::Delete(key.clone()));
+        }
+    }
+    changes
 }
 
 /// Reads a version that is stored whole.

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use super::compaction::Compactor;
 use super::{Engine, teardown};
 use crate::blockmap::gc::{Job, STEP_LEAVES, Work, decode_piece};
-use crate::blockmap::versions::Run;
+use crate::blockmap::versions::{self, Run};
 use crate::error::{Result, unless_damaged};
 use crate::state::Kind;
 
@@ -81,7 +81,16 @@ fn drop_unused_versions(engine: &Engine, slot: u32, job: &mut Job) -> Result<BTr
             (rs.volume(), rs.map().lineage().last_before(oldest).map(|snapshot| snapshot.generation))
         };
         let run = Run::after_deletion(&*engine.meta, (volume, slot, number), floor, newest);
-        let run = unless_damaged(run)?.unwrap_or_default();
+        let Some(run) = unless_damaged(run)? else {
+            // Otherwise a rewind window would add versions of this leaf until the store is full.
+            let all = versions::version_keys(&*engine.meta, slot, number)?;
+            let mut state = engine.state();
+            let Some(rs) = state.replicas().get(slot) else { break };
+            let changes = versions::prune(&all, |version, next| rs.map().lineage().shows(version, next));
+            changed.insert(number);
+            state.stage(changes);
+            continue;
+        };
         let all = &run.versions;
         let keep: Vec<bool> = {
             let state = engine.state();

@@ -24,14 +24,28 @@ fn resident(engine: &Engine, slot: u32, generation: u32, number: u64) -> Result<
 
 /// The leaf that a view shows. It is not cached.
 pub(crate) fn view_leaf(engine: &Engine, slot: u32, generation: u32, number: u64) -> Result<Version> {
-    view::leaf(&*engine.meta, (slot, generation), number, |slot, generation| resident(engine, slot, generation, number))
+    let memory = |slot, generation| resident(engine, slot, generation, number);
+    view::leaf(&*engine.meta, (slot, generation), number, memory).inspect_err(note_damage(engine, slot, number))
+}
+
+/// Whoever finds a damaged leaf records it, so that the status shows it.
+fn note_damage(engine: &Engine, slot: u32, number: u64) -> impl Fn(&PoolError) {
+    move |error| {
+        if matches!(error, PoolError::BadMetadata { .. }) {
+            engine.state().note_damaged_leaf(slot, number, error);
+            engine.signals.checkpointer.notify_all();
+        }
+    }
 }
 
 /// Like [`view_leaf`], for ever older generations.
 pub(crate) fn descend(engine: &Engine, slot: u32, number: u64) -> impl FnMut(u32) -> Result<Version> {
     let mut descent = Descent::default();
     let memory = move |slot, generation| resident(engine, slot, generation, number);
-    move |generation| descent.leaf(&*engine.meta, (slot, generation), number, memory).cloned()
+    move |generation| {
+        let found = descent.leaf(&*engine.meta, (slot, generation), number, memory);
+        found.cloned().inspect_err(note_damage(engine, slot, number))
+    }
 }
 
 /// The entries of the leaves that [`with_views`] gives, without those that repeat the previous view's.

@@ -27,6 +27,11 @@ pub(crate) fn matches(block: &[u8], crc: u32, hash: u32) -> bool {
     crc32fast::hash(block) == crc && (hash == NO_HASH || content_hash(block) == hash)
 }
 
+/// The CRC of a block whose map entry was lost. Its map entry has [`UNKNOWN_HASH`] too, so that whatever its
+/// address happens to hold never matches.
+pub(crate) const UNKNOWN_CRC: u32 = u32::from_le_bytes(*b"LOST");
+pub(crate) const UNKNOWN_HASH: u32 = 1;
+
 const LOST_MAGIC: &[u8; 16] = b"BALLAST LOST BLK";
 
 /// The placeholder for a block that no replica could read. It is stored and sent under the lost

@@ -11,6 +11,8 @@ use crate::types::LogMark;
 pub(crate) const MAX_DAMAGED: usize = 1024;
 /// As `diverged_at`: the replica may hold writes that its group lacks. No maps are compared at index 0.
 pub(crate) const FORKED: u64 = 0;
+/// As `diverged_at`: lost blocks have replaced a damaged leaf, whose blocks other replicas may still have.
+pub(crate) const LEAF_LOST: u64 = u64::MAX - 1;
 /// The most pools whose stamps are remembered.
 pub(crate) const MAX_STAMPS: usize = 1024;
 pub(crate) const STAMPS_KEY: &[u8] = b"P";
@@ -31,7 +33,7 @@ pub enum LostTail {
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Integrity {
     pub(crate) lost_tail: Option<LostTail>,
-    /// The log index at which its map differed from those of the majority, or [`FORKED`].
+    /// The log index at which its map differed from those of the majority, [`FORKED`] or [`LEAF_LOST`].
     pub(crate) diverged_at: Option<u64>,
     /// Address in the volume and CRC of the blocks that could not be repaired.
     pub(crate) damaged: BTreeSet<(u64, u32)>,

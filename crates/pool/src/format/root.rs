@@ -14,6 +14,8 @@
 //! H device 1 region 4              pieces of an allocation region that are holes (format/holes.rs)
 //! ```
 
+use std::ops::Range;
+
 use ballast_api::VolumeId;
 use bytes::Bytes;
 
@@ -57,8 +59,19 @@ pub(crate) fn leaf_of_key(key: &[u8]) -> Option<(u64, u32)> {
     Some((key_number(key)?, version))
 }
 
+/// Parses the slot from the key of a whole leaf.
+pub(crate) fn slot_of_leaf_key(key: &[u8]) -> Option<u32> {
+    key.strip_prefix(b"L")?.first_chunk().copied().map(u32::from_be_bytes)
+}
+
 pub(crate) fn dead_key(slot: u32, generation: u32, number: u64) -> Vec<u8> {
     [b"D".as_slice(), &slot.to_be_bytes(), &generation.to_be_bytes(), &number.to_be_bytes()].concat()
+}
+
+/// The keys of a slot's leaves, deltas and dead lists.
+pub(crate) fn map_keys(slot: u32) -> [Range<Vec<u8>>; 3] {
+    let first = |kind: u8, slot: u32| [&[kind][..], &slot.to_be_bytes()].concat();
+    b"LOD".map(|kind| first(kind, slot)..first(kind, slot + 1))
 }
 
 pub(crate) fn chunk_key(slot: u32, chunk: u64) -> Vec<u8> {

@@ -1,5 +1,7 @@
 //! Repairing a replica's damaged blocks with copies from other replicas.
 
+use std::ops::Range;
+
 use ballast_api::{Lba, SnapshotId};
 use bytes::Bytes;
 
@@ -7,11 +9,22 @@ use super::Replica;
 use crate::blockmap::HEAD;
 use crate::engine::Engine;
 use crate::error::{PoolError, Result};
-use crate::format::integrity::MAX_DAMAGED;
+use crate::format::integrity::{LEAF_LOST, MAX_DAMAGED};
+use crate::format::leaf::LEAF_BLOCKS;
 use crate::format::lineage::Visibility;
 use crate::format::zero_crc;
 use crate::replica::version::BlockVersion;
-use crate::replica::{read, relocate, repair};
+use crate::replica::{damaged_leaves, read, relocate, repair};
+use crate::state::ReplicaState;
+
+/// A view's snapshot, which is `None` for the head. A hold or a deleted snapshot has no name.
+fn name_of_view(rs: &ReplicaState, generation: u32) -> Option<Option<SnapshotId>> {
+    if generation == HEAD {
+        return Some(None);
+    }
+    let mut snapshots = rs.map().lineage().snapshots.iter();
+    snapshots.find(|s| s.generation == generation && s.visibility == Visibility::Visible).map(|s| Some(s.id))
+}
 
 impl Replica {
     /// The capacity of [`Replica::known_damage`].
@@ -50,18 +63,39 @@ impl Replica {
             let (mut places, _pinned) = repair::pin_places(engine, slot, lba.0, crc)?;
             places.retain(|place| repair::read_place(engine, place).is_none());
             let state = engine.state();
-            let snapshots = &state.replicas().live(slot)?.map().lineage().snapshots;
-            let name = |generation: &u32| match *generation {
-                HEAD => Some(None),
-                _ => snapshots
-                    .iter()
-                    .find(|s| s.generation == *generation && s.visibility == Visibility::Visible)
-                    .map(|s| Some(s.id)),
-            };
+            let rs = state.replicas().live(slot)?;
+            let name = |generation: &u32| name_of_view(rs, *generation);
             let unapplied = places.iter().any(|place| !place.version.is_applied()).then_some(None);
             Ok(places.iter().flat_map(|place| &place.views).filter_map(name).chain(unapplied).collect())
         })
         .await
+    }
+
+    /// The blocks that share a map leaf with `lba`, and up to 16 views in which that leaf is damaged.
+    #[doc(hidden)]
+    pub async fn damaged_leaf(&self, lba: Lba) -> Result<(Range<u64>, Vec<Option<SnapshotId>>), PoolError> {
+        self.blocking(move |engine, slot| {
+            let number = lba.0 / LEAF_BLOCKS;
+            let views = damaged_leaves::damaged_views(engine, slot, number)?;
+            let state = engine.state();
+            let (rs, first) = (state.replicas().live(slot)?, number * LEAF_BLOCKS);
+            let views = views.into_iter().filter_map(|generation| name_of_view(rs, generation));
+            Ok((first..first + rs.blocks_in_leaf(number), views.collect()))
+        })
+        .await
+    }
+
+    /// Whether lost blocks have replaced a damaged map leaf. The replica then counts as diverged.
+    #[doc(hidden)]
+    pub fn has_lost_leaves(&self) -> bool {
+        self.with_state(|rs| rs.integrity().diverged_at == Some(LEAF_LOST)).unwrap_or(false)
+    }
+
+    /// Ends [`Replica::has_lost_leaves`], because no other replica has those blocks. They stay lost.
+    #[doc(hidden)]
+    pub fn accept_lost_leaves(&self) {
+        self.change(ReplicaState::accept_lost_leaves);
+        self.request_checkpoint();
     }
 
     /// The address and CRC of up to 1024 blocks that could not be repaired. Checkpoints store the list.

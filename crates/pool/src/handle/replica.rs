@@ -340,8 +340,7 @@ impl Replica {
         self.change(|rs| rs.grow(blocks.0));
     }
 
-    /// The error, if a scrub has found the map corrupt since the pool was opened, or if the map has
-    /// diverged. Only a rebuild repairs that.
+    /// The error, if a part of the map was found to be unreadable, or if the map has diverged.
     pub fn corrupt_map(&self) -> Option<String> {
         self.with_state(ReplicaState::map_fault)?
     }

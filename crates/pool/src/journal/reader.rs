@@ -135,6 +135,20 @@ impl<D: std::ops::Deref<Target = PoolDevice>> BatchReader<'_, D> {
         })
     }
 
+    /// The blocks that the entries of all batches after `journal` were written to.
+    pub(crate) fn written_blocks(&self, mut journal: Journal) -> Result<Vec<u64>> {
+        let mut blocks = Vec::new();
+        while let Some((block, batch)) = self.next(&journal)? {
+            for record in &batch.records {
+                if let Record::Append { entry, .. } = record {
+                    blocks.extend(entry.op.blocks(0).map(|(_, written)| written.addr()));
+                }
+            }
+            journal.replay(block, batch.blocks, batch.crc, batch.head.incarnation);
+        }
+        Ok(blocks)
+    }
+
     /// For each slot, the first entry of a batch whose payload is not on the devices.
     fn damaged_entries(&self, batch: &Batch) -> Result<BTreeMap<u32, u64>> {
         let mut damaged = BTreeMap::new();

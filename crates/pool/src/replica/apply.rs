@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use super::damaged_leaves;
 use crate::engine::{Engine, backpressure, checkpoint, paging};
 use crate::error::{PoolError, Result};
 use crate::format::leaf::LEAF_BLOCKS;
@@ -44,7 +45,7 @@ pub(crate) async fn apply(engine: &Arc<Engine>, slot: u32, upto: u64, skip: &[u6
         };
         match step {
             Applied::All => {}
-            Applied::Missing(leaves) => paging::load_leaves(engine, slot, leaves).await?,
+            Applied::Missing(leaves) => damaged_leaves::load_all(engine, slot, leaves).await?,
             Applied::LargeUnmap { mark, lba, count } => {
                 let work = move |engine: &Engine| {
                     bulk_apply(engine, slot, mark, |frees| unmap(engine, slot, lba, count, frees))
@@ -99,17 +100,24 @@ fn unmap(engine: &Engine, slot: u32, lba: u64, count: u64, frees: &mut Vec<u64>)
 }
 
 fn roll_back(engine: &Engine, slot: u32, to: &Snapshot, frees: &mut Vec<u64>) -> Result<()> {
-    for number in paging::leaves_since(engine, slot, to.generation)? {
+    let changed = match paging::leaves_since(engine, slot, to.generation) {
+        // A list of changed leaves is damaged, so any of them may have changed.
+        Err(PoolError::BadMetadata { .. }) => paging::leaves_of_view(engine, slot, 0..u64::MAX)?,
+        changed => changed?,
+    };
+    for number in changed {
         backpressure::wait_for_clean_leaves(engine)?;
-        let (_, then) = paging::view_leaf(engine, slot, to.generation, number)?;
-        change_leaf(engine, slot, number, LeafChange::Restore(&then), frees)?;
+        match paging::view_leaf(engine, slot, to.generation, number) {
+            Err(PoolError::BadMetadata { .. }) => damaged_leaves::restore_damaged(engine, slot, number, frees)?,
+            then => change_leaf(engine, slot, number, LeafChange::Restore(&then?.1), frees)?,
+        }
     }
     engine.state().finish_rollback(slot, to)
 }
 
 fn change_leaf(engine: &Engine, slot: u32, number: u64, change: LeafChange<'_>, frees: &mut Vec<u64>) -> Result<()> {
     loop {
-        paging::load_leaf(engine, slot, number)?;
+        damaged_leaves::load(engine, slot, number)?;
         if engine.state().change_leaf(slot, number, change, frees)? {
             return Ok(());
         }
@@ -125,7 +133,7 @@ mod tests {
     use crate::engine::commit;
     use crate::testing::{pool, records, replica, run, wait, writes};
 
-    /// Interrupts a rollback halfway, as a damaged leaf or a crash would, and then deletes the volume.
+    /// Interrupts a rollback halfway, as a crash would, and then deletes the volume.
     /// With `is_repeated`, an earlier rollback has gone to the same snapshot, which is newer than the
     /// one that a clone needs.
     fn delete_after_interrupted_rollback(is_repeated: bool) {

@@ -17,6 +17,7 @@ use crate::device::mirror::Cause;
 use crate::device::{AlignedBuf, Purpose};
 use crate::engine::{Engine, paging};
 use crate::error::{PoolError, Result};
+use crate::format::checksum::UNKNOWN_CRC;
 use crate::format::leaf::{LEAF_BLOCKS, MapEntry};
 use crate::format::{BLOCK, split_block};
 use crate::state::{Kind, State};
@@ -93,6 +94,10 @@ pub(crate) fn has_read_error(engine: &Engine, addr: u64) -> bool {
 /// Whether the replica certainly has no intact copy of `wanted`.
 pub(crate) fn lacks(engine: &Engine, slot: u32, wanted: &BlockVersion) -> Result<bool> {
     let (mut places, _pinned) = pin_places(engine, slot, wanted.lba().0, wanted.crc())?;
+    // Its CRC was lost with a map leaf, so this replica may have it under the right one.
+    if wanted.crc() == UNKNOWN_CRC && places.is_empty() {
+        return Ok(false);
+    }
     // If none is known to be this version, any of them may be.
     if places.iter().any(|place| wanted.is_held_by(&place.version)) {
         places.retain(|place| wanted.is_held_by(&place.version));

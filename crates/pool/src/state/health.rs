@@ -24,6 +24,8 @@ pub(crate) struct Health {
     closed: bool,
     /// A message for each replica that recovery gave up.
     lost_replicas: Vec<String>,
+    /// Recovery has replaced a damaged leaf with lost blocks.
+    has_lost_leaf: bool,
 }
 
 impl Health {
@@ -91,6 +93,15 @@ impl Health {
 
     pub(super) fn add_lost_replica(&mut self, message: String) {
         self.lost_replicas.push(message);
+    }
+
+    pub(super) fn note_lost_leaf(&mut self) {
+        self.has_lost_leaf = true;
+    }
+
+    /// Whether recovery could not read a part of a map, and so does not know all blocks that were freed.
+    pub(crate) fn has_unknown_frees(&self) -> bool {
+        self.has_lost_leaf || !self.lost_replicas.is_empty()
     }
 
     pub(super) fn drain(&mut self) {

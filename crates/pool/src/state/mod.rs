@@ -20,6 +20,7 @@ mod summary;
 mod admission;
 mod apply;
 mod batch;
+mod damaged_leaves;
 mod freeze;
 mod gc;
 mod install;
@@ -35,6 +36,7 @@ mod slots;
 mod space;
 
 pub(crate) use batch::NextBatch;
+pub(crate) use damaged_leaves::Head;
 pub(crate) use freeze::Frozen;
 pub(crate) use health::Fault;
 pub(crate) use paging::Lookup;

@@ -103,7 +103,7 @@ impl State {
     }
 
     fn replay_append(&mut self, slot: u32, entry: StoredEntry, seq: u64) -> Result<()> {
-        let has_lost = self.has_lost_replicas();
+        let has_unknown_frees = self.health.has_unknown_frees();
         let Ok(rs) = self.replicas.live_mut(slot) else { return Ok(()) };
         if rs.was_truncated_before(entry.mark.index) {
             return Ok(());
@@ -112,7 +112,7 @@ impl State {
         rs.check_next(entry.mark.index).map_err(|error| damaged(error.to_string()))?;
         if let StoredOp::Write { extents, .. } = &entry.op {
             for addr in extents.blocks() {
-                if !self.alloc.bitmap.claim(addr) && !has_lost {
+                if !self.alloc.bitmap.claim(addr) && !has_unknown_frees {
                     return Err(damaged(format!("block {addr:#x} is used twice")));
                 }
             }

@@ -101,13 +101,6 @@ impl State {
         self.checkpoints.note_change();
     }
 
-    /// Records that a part of a slot's map cannot be read.
-    pub(crate) fn mark_map_corrupt(&mut self, slot: u32, error: &PoolError) {
-        if let Some(rs) = self.replicas.get_mut(slot) {
-            rs.mark_map_corrupt(error);
-        }
-    }
-
     /// Records that any replica may have lost anything. A checkpoint must follow.
     pub(crate) fn lose_all_tails(&mut self, lost: LostTail) {
         let live = self.replicas.values_mut().filter(|rs| rs.kind() == Kind::Live);

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use ballast_api::Lba;
 use ballast_api::control::DamagedRange;
-use ballast_pool::Replica;
+use ballast_pool::{PoolError, Replica};
 use futures_util::{StreamExt as _, stream};
 use tokio::time::Instant;
 
@@ -65,13 +65,22 @@ impl Damage {
         let is_full = known.len() == Replica::MAX_KNOWN_DAMAGE;
         let retry = |(lba, crc)| async move { (lba, crc, repair(store, directory, lba, crc).await) };
         let results: Vec<_> = stream::iter(known).map(retry).buffered(PARALLEL_REPAIRS).collect().await;
-        let mut repaired = Vec::new();
+        let (mut repaired, mut leaf) = (Vec::new(), 0..0);
         for (lba, crc, result) in results {
             if matches!(result, Ok(true)) {
                 repaired.push((lba, crc));
                 continue;
             }
             remaining.push((lba, crc));
+            if matches!(result, Err(PoolError::BadMetadata { .. })) {
+                if !leaf.contains(&lba.0) {
+                    let views;
+                    (leaf, views) = store.damaged_leaf(lba).await.unwrap_or_default();
+                    blocks += leaf.end - leaf.start;
+                    lost.extend(views.into_iter().flat_map(|snapshot| leaf.clone().map(move |lba| (snapshot, lba))));
+                }
+                continue;
+            }
             // A block that only the log still has harms no reader.
             let views = store.damaged_views(lba, crc).await.unwrap_or_default();
             blocks += u64::from(!views.is_empty());

@@ -590,6 +590,12 @@ impl Member {
         self.config.members.is_empty() && self.raft.metrics().borrow_watched().membership_config.log_id().is_none()
     }
 
+    /// Whether no other voter holds data.
+    pub(crate) fn is_only_data_voter(&self) -> bool {
+        let stored = self.raft.metrics().borrow_watched().membership_config.clone();
+        stored.voter_ids().map(ReplicaId).filter(|id| !id.is_witness()).eq([self.config.replica])
+    }
+
     /// The reason that the member has stopped, if it has.
     pub fn failure(&self) -> Option<String> {
         let stopped = || self.raft.metrics().borrow_watched().running_state.as_ref().err().map(ToString::to_string);

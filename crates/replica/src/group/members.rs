@@ -261,6 +261,9 @@ impl Members {
                 continue;
             }
             for member in self.all() {
+                if member.store().has_lost_leaves() && member.is_only_data_voter() {
+                    member.store().accept_lost_leaves();
+                }
                 // A leader with a corrupt map cannot be the source of its own replacement.
                 if let Some(why) = member.store().corrupt_map() {
                     member.withdraw_because(&why).await;

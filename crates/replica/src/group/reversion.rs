@@ -29,3 +29,13 @@ pub(crate) fn is_majority_reverted(member: &Member) -> bool {
     let reverted = pools.iter().filter(|pool| directory.condition(**pool).was_reverted).count();
     2 * reverted > pools.len() && !directory.prober().was_reverted()
 }
+
+/// Whether this is a member whose pool has not recently found its disks reverted.
+pub(crate) fn is_intact(member: &Member, id: u64) -> bool {
+    let (directory, stored) = (member.directory(), member.raft().metrics().borrow_watched().membership_config.clone());
+    match stored.membership().get_node(&id) {
+        Some(node) if node.pool == member.store().pool().id() => !directory.prober().was_reverted(),
+        Some(node) => !directory.condition(node.pool).was_reverted,
+        None => false,
+    }
+}

@@ -199,6 +199,7 @@ impl RaftNetworkFactory<Config> for Network {
             heartbeat: false,
             has_checkpointed: false,
             obstacle: None,
+            attempts_beside: 0,
         }
     }
 
@@ -210,6 +211,7 @@ impl RaftNetworkFactory<Config> for Network {
             heartbeat: true,
             has_checkpointed: false,
             obstacle: None,
+            attempts_beside: 0,
         }
     }
 }
@@ -224,6 +226,8 @@ pub struct Client {
     has_checkpointed: bool,
     /// The address and CRC of the block that stopped the last attempt to rebuild.
     obstacle: Option<(Lba, u32)>,
+    /// The failed attempts to rebuild the member beside its old contents.
+    attempts_beside: u8,
 }
 
 impl Client {

@@ -9,8 +9,8 @@ use openraft::entry::RaftEntry;
 use openraft::raft::AppendEntriesRequest;
 
 use crate::group::member::Member;
-use crate::group::reversion::is_majority_reverted;
-use crate::model::codec::{entry_of, log_id_of, mark_of};
+use crate::group::reversion::{is_intact, is_majority_reverted};
+use crate::model::codec::{decode_full_state, entry_of, log_id_of, mark_of};
 use crate::model::types::{Config, Entry, LeaderId, LogId};
 use crate::model::volume::Command;
 
@@ -26,11 +26,17 @@ pub(super) fn protected(member: &Member) -> Option<LogId> {
 }
 
 /// Whether a rebuild from `leader` could overwrite writes that it lacks. Its log no longer reaches back far
-/// enough to compare. The replica is then marked as forked.
-pub(super) async fn refuses_rebuild(member: &Member, leader: LeaderId) -> bool {
+/// enough to compare, but its replicated `state` may prove that it has them. Otherwise the replica is marked as
+/// forked.
+pub(super) async fn refuses_rebuild(member: &Member, leader: LeaderId, state: &[u8]) -> bool {
     let Some(own) = protected(member) else { return false };
     let has_nothing_to_lose = member.config().replica.is_witness() || member.store().is_rebuilding();
     if has_nothing_to_lose || leader <= own.leader_id || !is_majority_reverted(member) {
+        return false;
+    }
+    // A reverted pool has forgotten its entries, and may have given their ids to others.
+    let is_committed = decode_full_state(state).is_ok_and(|(.., term_ends)| term_ends.covers(&own));
+    if is_committed && is_intact(member, own.leader_id.node_id) {
         return false;
     }
     mark(member, own).await;

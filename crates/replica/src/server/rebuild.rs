@@ -55,7 +55,7 @@ impl Rebuild for RebuildService {
             return Err(Status::aborted(fork::NOT_PROBED));
         }
         if let Ok(vote) = vote_from_wire(header.vote)
-            && fork::refuses_rebuild(&member, vote.leader_id).await
+            && fork::refuses_rebuild(&member, vote.leader_id, &header.state).await
         {
             return Err(Status::failed_precondition(Refusal::Forked.to_string()));
         }

@@ -233,7 +233,8 @@ async fn extents(member: &Member, id: u64, query: wire::Extents) -> VolumeRespon
 /// successor. If no other member can lead, the read fails permanently, because endless retries
 /// would block all other I/O.
 async fn read_failure(member: &Member, id: u64, error: &PoolError) -> VolumeResponse {
-    if matches!(error, PoolError::BadMetadata { .. }) {
+    let is_lost_here = matches!(error, PoolError::Corrupt { .. }) && member.store().has_lost_leaves();
+    if is_lost_here || matches!(error, PoolError::BadMetadata { .. }) {
         member.withdraw(error).await;
         if member.confirm_leadership().await && !member.has_withdrawn() {
             return failure(id, Code::Corrupt, error);

@@ -219,7 +219,8 @@ async fn a_full_rebuild_waits_for_a_last_good_copy_that_cannot_be_read() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_full_rebuild_waits_while_the_leader_has_a_repair_only_in_memory() {
-    let (group, leader, lagging) = before_a_full_rebuild(Emptied::AfterRollback).await;
+    // Only a half-rebuilt second copy is emptied. A whole one keeps its block until it has stored the leader's.
+    let (group, leader, lagging) = before_a_full_rebuild(Emptied::AfterRollbackDuringRebuild).await;
     assert_rebuild_waits(group, leader, leader, lagging).await;
 }
 
@@ -228,13 +229,28 @@ async fn assert_last_good_copy_is_taken(cause: Emptied) {
     for n in [leader, lagging] {
         group.nodes[n].start().await;
     }
-    group.set_peers().await;
-    assert_eq!(group.open(TargetId::random(), true).await.1.read(30, 1).await, Ok(block(30, 1)));
+    let receiver = group.nodes[lagging].pool.as_ref().unwrap().replica(group.volume).unwrap();
+    // The third replica is down, so a receiver that could be salvaged must stay so.
+    let is_second_copy = receiver.is_consistent();
+    let watch = async {
+        while !is_second_copy || receiver.is_consistent() {
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
+    };
+    let rebuild = async {
+        group.set_peers().await;
+        group.open(TargetId::random(), true).await.1.read(30, 1).await
+    };
+    tokio::select! {
+        () = watch => panic!("the second copy was emptied"),
+        read = rebuild => assert_eq!(read, Ok(block(30, 1))),
+    }
+    drop(receiver);
     group.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_full_rebuild_takes_the_last_good_copy_before_emptying_its_receiver() {
+async fn a_full_rebuild_takes_the_last_good_copy_and_keeps_its_receiver_whole() {
     assert_last_good_copy_is_taken(Emptied::AfterRollback).await;
 }
 

@@ -10,6 +10,7 @@ use ballast_api::control::{Member, ReplicaStatus, RetireReplicaRequest, SalvageR
 use ballast_api::replica::failure::Code;
 use ballast_pool::{OpenOptions, Pool, Stamp};
 
+use crate::support::load::{fill, purge};
 use crate::support::{Client, Group, block};
 
 const POOL_BYTES: u64 = 200 << 20;
@@ -161,5 +162,42 @@ async fn a_former_member_is_kept_for_unapplied_writes_that_a_reverted_majority_l
     group.start_ahead_of(intact, others).await;
     assert_eq!(retire(&group, intact, group.member(3, 4)).await, tonic::Code::DataLoss);
     await_status(&group, intact, |status| status.role == "forked").await;
+    group.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_replica_that_repaired_a_reverted_majority_and_then_lags_is_rebuilt() {
+    let mut group = Group::with_pools(3, POOL_BYTES).await;
+    let (intact, reverted) = (0, [1, 2]);
+    let is_idle = |status: &ReplicaStatus| !status.recovering && status.applied_index == status.last_index;
+    group.make_leader(intact).await;
+    group.nodes[intact].stop().await;
+    let notices = reverted.map(|node| {
+        let store = group.nodes[node].pool.as_ref().unwrap().replica(group.volume).unwrap();
+        tokio::spawn(tokio::time::timeout(Duration::from_secs(60), async move {
+            while store.lost_tail().is_none() {
+                tokio::time::sleep(Duration::from_millis(1)).await;
+            }
+        }))
+    });
+    group.start_ahead_of(intact, reverted).await;
+    for (node, notice) in reverted.into_iter().zip(notices) {
+        notice.await.unwrap().expect("the pool did not find its disks reverted");
+        await_status(&group, node, is_idle).await;
+    }
+    group.make_leader(intact).await;
+    group.open(TargetId::random(), true).await.1.write(1, block(1, 1)).await.unwrap();
+    await_status(&group, intact, is_idle).await;
+    group.nodes[intact].stop().await;
+
+    let (leader, mut client) = group.open(TargetId::random(), true).await;
+    fill(&mut client, ballast_replica::raft::settings::KEEP_ENTRIES + 2000).await;
+    drop(client);
+    purge(&group, leader).await;
+    let written = group.status(leader).await.unwrap().last_index;
+    group.nodes[intact].start().await;
+    group.set_peers().await;
+    await_status(&group, intact, |status| status.applied_index >= written || status.role == "forked").await;
+    assert_ne!(group.status(intact).await.unwrap().role, "forked");
     group.stop().await;
 }

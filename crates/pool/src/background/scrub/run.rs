@@ -11,6 +11,7 @@ use crate::error::{PoolError, Result};
 use crate::format::scrub::{Round, SCRUB_KEY, ScrubRecord};
 use crate::format::{BLOCK, split_block};
 use crate::meta::Change;
+use crate::replica::damaged_leaves;
 
 impl Scrubber<'_> {
     /// The scrub thread.
@@ -74,7 +75,6 @@ impl Scrubber<'_> {
             Ok(Some((checked, damaged))) => self.report_damage(at, checked, damaged),
             Err(error @ PoolError::BadMetadata { .. }) => {
                 tracing::error!(%error, "a part of a volume's map cannot be read; its blocks are not scrubbed");
-                self.engine.state().mark_map_corrupt(slot, &error);
                 self.scrub.leaf_done(at, |round| round.damaged += 1);
             }
             Err(error) => return Err(error),
@@ -88,14 +88,15 @@ impl Scrubber<'_> {
         let (mut from, mut lost) = (Vec::new(), 0);
         loop {
             let found = self.engine.meta.scrub(&from)?;
-            // Lost leaves were counted when their blocks could not be verified.
+            // Lost leaves that are not in memory were counted when their blocks could not be verified.
             lost += found.lost.iter().filter(|key| !matches!(key.first(), Some(b'L' | b'O'))).count() as u64;
+            let repaired = found.repaired + damaged_leaves::restore_from_memory(self.engine, &found.lost)?;
             let mut state = self.scrub.state();
             if state.run == at.run
                 && let Some(round) = &mut state.record.round
             {
-                round.damaged += found.repaired + if found.next.is_none() { lost } else { 0 };
-                round.repaired += found.repaired;
+                round.damaged += repaired + if found.next.is_none() { lost } else { 0 };
+                round.repaired += repaired;
             }
             drop(state);
             let Some(next) = found.next else { return Ok(true) };

@@ -1,12 +1,15 @@
 //! The damage part of a replica: what it has lost, or cannot read.
 
 use crate::error::PoolError;
-use crate::format::integrity::{FORKED, Integrity, LostTail};
+use crate::format::checksum::UNKNOWN_CRC;
+use crate::format::integrity::{FORKED, Integrity, LEAF_LOST, LostTail};
+use crate::format::leaf::LEAF_BLOCKS;
 
 #[derive(Debug, Default)]
 pub(crate) struct DamageState {
     integrity: Integrity,
-    /// The error with which a part of the map could not be read. It is not stored.
+    /// The error with which a part of the map could not be read. It is not stored, but the first block of a
+    /// damaged leaf is in the list of damaged blocks, whose next review finds the error again.
     corrupt_map: Option<String>,
 }
 
@@ -25,6 +28,7 @@ impl DamageState {
             FORKED => {
                 String::from("it may hold acknowledged writes that the other replicas lack, and is kept unchanged")
             }
+            LEAF_LOST => String::from("a part of its block map was damaged, and those blocks are lost here"),
             _ => format!("its block map differs from those of the other replicas at log index {index}"),
         };
         self.corrupt_map.clone().or_else(|| self.integrity.diverged_at.map(diverged))
@@ -51,13 +55,35 @@ impl DamageState {
 
     pub(super) fn forget_damaged(&mut self, lba: u64, crc: u32) {
         self.integrity.damaged.remove(&(lba, crc));
+        if crc == UNKNOWN_CRC && lba.is_multiple_of(LEAF_BLOCKS) {
+            self.corrupt_map = None;
+        }
     }
 
     pub(super) fn mark_diverged(&mut self, index: u64) {
         // A later verification must not turn a fork into an ordinary failure, which is replaced.
-        if self.integrity.diverged_at != Some(FORKED) {
+        let rank = |index: u64| (index == FORKED, index == LEAF_LOST);
+        if self.integrity.diverged_at.is_none_or(|known| rank(known) <= rank(index)) {
             self.integrity.diverged_at = Some(index);
         }
+    }
+
+    /// Returns whether the list of damaged blocks has changed.
+    pub(super) fn note_damaged_leaf(&mut self, number: u64, error: &PoolError) -> bool {
+        let known = self.integrity.damaged.len();
+        self.mark_map_corrupt(error);
+        self.note_damaged(number * LEAF_BLOCKS, UNKNOWN_CRC);
+        self.integrity.damaged.len() > known
+    }
+
+    /// Lost blocks have replaced a damaged leaf.
+    pub(super) fn leaf_lost(&mut self) {
+        self.corrupt_map = None;
+        self.mark_diverged(LEAF_LOST);
+    }
+
+    pub(super) fn accept_lost_leaves(&mut self) {
+        self.integrity.diverged_at.take_if(|index| *index == LEAF_LOST);
     }
 
     pub(super) fn clear_fork(&mut self) {

@@ -9,6 +9,7 @@ use tokio::sync::oneshot;
 use super::{Kind, ReplicaState};
 use crate::error::{PoolError, Result};
 use crate::format::batch::{Record, StoredOp};
+use crate::format::checksum::{UNKNOWN_CRC, UNKNOWN_HASH};
 use crate::format::leaf::{LEAF_BLOCKS, Leaf, MapEntry};
 use crate::format::lineage::{Snapshot, Visibility};
 use crate::invariant::Invariant;
@@ -151,6 +152,18 @@ impl ReplicaState {
                 }
             }
         }
+    }
+
+    /// Replaces the blocks of a leaf, which must be in memory, with lost blocks at these addresses. They are
+    /// born with the next entry, so no existing snapshot owns them.
+    pub(in crate::state) fn lose_leaf(&mut self, number: u64, addresses: &[u64], frees: &mut Vec<u64>) {
+        let birth = self.map.lineage().base + self.next_to_apply();
+        for (lba, addr) in (number * LEAF_BLOCKS..).zip(addresses) {
+            self.map_block(lba, MapEntry::new(*addr, birth, UNKNOWN_CRC).with_hash(UNKNOWN_HASH), frees);
+            self.damage.note_damaged(lba, UNKNOWN_CRC);
+        }
+        self.damage.leaf_lost();
+        self.mark_dirty();
     }
 
     /// No map refers to a block any more. It is dead if its entry is in the log, and otherwise free.

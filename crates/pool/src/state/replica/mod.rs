@@ -43,6 +43,7 @@ use crate::blockmap::BlockMap;
 use crate::error::{PoolError, Result};
 use crate::format::changes::Changes;
 use crate::format::integrity::{Integrity, LostTail};
+use crate::format::leaf::LEAF_BLOCKS;
 use crate::invariant::{Invariant, Monitor};
 use crate::planted::PoolBug;
 use crate::types::LogMark;
@@ -206,6 +207,11 @@ impl ReplicaState {
         self.damage.map_fault()
     }
 
+    /// How many of a leaf's blocks lie inside the volume.
+    pub(crate) fn blocks_in_leaf(&self, number: u64) -> u64 {
+        self.capacity.saturating_sub(number * LEAF_BLOCKS).min(LEAF_BLOCKS)
+    }
+
     /// Dead blocks of applied entries.
     pub(super) fn kept_for_followers(&self) -> u64 {
         let applied = self.applied_index();
@@ -284,6 +290,10 @@ impl ReplicaState {
         self.damage.clear_fork();
     }
 
+    pub(crate) fn accept_lost_leaves(&mut self) {
+        self.damage.accept_lost_leaves();
+    }
+
     /// The snapshot must map nothing beyond `blocks`.
     pub(crate) fn shrink_snapshot(&mut self, mark: LogMark, blocks: u64) {
         self.map.shrink_snapshot(mark, blocks);
@@ -340,6 +350,15 @@ impl ReplicaState {
 
     pub(super) fn mark_map_corrupt(&mut self, error: &PoolError) {
         self.damage.mark_map_corrupt(error);
+    }
+
+    /// Returns whether a checkpoint must store this.
+    pub(super) fn note_damaged_leaf(&mut self, number: u64, error: &PoolError) -> bool {
+        let is_new = self.damage.note_damaged_leaf(number, error);
+        if is_new {
+            self.mark_dirty();
+        }
+        is_new
     }
 
     /// Hides the snapshots and drops the log. Checkpoints free the map later.

@@ -49,6 +49,8 @@ pub(crate) enum Error {
         .lba.0 * BLOCK_SIZE as u64
     )]
     LastCopy { lba: Lba, crc: u32 },
+    #[error("it would have to be emptied, and it has the only other copy")]
+    SecondCopy,
 }
 
 impl Error {
@@ -57,7 +59,7 @@ impl Error {
         match self {
             Self::Source(error) => matches!(error, RebuildError::Changed),
             Self::Receiver(status) => status.code() == Code::Aborted,
-            Self::Scan(_) | Self::LastCopy { .. } => false,
+            Self::Scan(_) | Self::LastCopy { .. } | Self::SecondCopy => false,
         }
     }
 }
@@ -73,6 +75,8 @@ pub(crate) struct Rebuild<'a> {
     pub needed: Option<LogId>,
     /// The address and CRC of a block that stopped an earlier attempt with [`Error::LastCopy`].
     pub obstacle: Option<(Lba, u32)>,
+    /// Whether to fail with [`Error::SecondCopy`] instead of emptying a consistent receiver.
+    pub is_second_copy: bool,
     /// Bytes per second; 0 is no limit.
     pub rate: u64,
     /// Called with the number of blocks in each delivered piece.
@@ -109,6 +113,10 @@ impl Rebuild<'_> {
             let (can_advance, reply) = match within_timeout(client.begin_pass(request)).await {
                 Err(status) if in_place && status.code() == NOT_IN_PLACE => {
                     drop(source);
+                    let position = PositionRequest { volume: volume.clone(), to };
+                    if self.is_second_copy && !within_timeout(client.position(position)).await?.get_ref().rebuilding {
+                        return Err(Error::SecondCopy);
+                    }
                     self.repair_all().await?;
                     may_empty = true;
                     continue;

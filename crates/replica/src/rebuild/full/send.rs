@@ -175,6 +175,8 @@ async fn read_volume(
     chunks: mpsc::Sender<SnapshotChunk>,
 ) -> Result<Option<(Exporter, Bytes)>, SendError> {
     progress.begin(header.mapped);
+    // A later round must overtake the writes.
+    let rate = if header.goes_on.is_empty() { replica.pool().rebuild_rate() } else { 0 };
     if chunks.send(SnapshotChunk { part: Some(Part::Header(header)) }).await.is_err() {
         return Ok(None);
     }
@@ -193,6 +195,7 @@ async fn read_volume(
         let Some(chunk) = chunk else { break };
         sent += chunk.crcs.len() as u64;
         progress.step(sent);
+        directory.throttle().wait(chunk.payload.len(), rate).await;
         let blocks = SnapshotBlocks {
             lba: chunk.lba.0,
             births: chunk.births,

@@ -2,7 +2,8 @@
 
 use std::sync::Arc;
 
-use ballast_api::protocol;
+use ballast_api::{ReplicaId, protocol};
+use ballast_pool::PoolError;
 use openraft::OptionalSend;
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{NetSnapshot, RPCOption};
@@ -12,6 +13,7 @@ use super::Client;
 use crate::model::types::{Config, Vote};
 use crate::rebuild::delta::send::{self as delta, Rebuild};
 use crate::rebuild::full::send::{SendError, send, send_to_witness};
+use crate::rebuild::transfers::Transfer;
 use crate::replication::pipeline::rpc_error;
 use crate::storage::raft_snapshot::{RebuildData, Snapshot};
 use crate::transport::link::Link;
@@ -19,6 +21,8 @@ use crate::transport::link::Link;
 /// After a rebuild, openraft resends the log since its Raft snapshot. If that has more blocks than
 /// this, a newer Raft snapshot is worth its checkpoint.
 const STALE_BLOCKS: u64 = 1024;
+/// After this many failed attempts to rebuild a receiver beside its old contents, it is emptied instead.
+const MAX_ATTEMPTS_BESIDE: u8 = 5;
 
 #[derive(Debug, thiserror::Error)]
 enum Error {
@@ -28,6 +32,8 @@ enum Error {
     Full(#[from] SendError),
     #[error("the leader's pool has no space for the blocks overwritten during the rebuild")]
     Aborted,
+    #[error("the leader has lost a part of its block map, and would replace good blocks with lost ones")]
+    LostLeaves,
 }
 
 impl Error {
@@ -79,6 +85,9 @@ impl Client {
         if self.to.is_witness() {
             return Ok(send_to_witness(link, replica, self.to, vote, &snapshot.meta).await?);
         }
+        if replica.has_lost_leaves() {
+            return Err(Error::LostLeaves);
+        }
         // An older member could become the leader, and could not resume a delta rebuild.
         let is_old = |pool| {
             directory
@@ -86,10 +95,7 @@ impl Client {
                 .is_ok_and(|link| link.protocol().is_some_and(|version| version < protocol::DELTA_REBUILD))
         };
         if is_old(self.pool) || snapshot.meta.last_membership.nodes().any(|(_, node)| is_old(node.pool)) {
-            return tokio::select! {
-                () = network.transfers.given_up() => Err(Error::Aborted),
-                sent = send(link, directory, network.volume, &transfer, vote, snapshot) => Ok(sent?),
-            };
+            return self.send_whole(link, &transfer, vote, snapshot).await;
         }
         if !std::mem::take(&mut self.has_checkpointed) && replica.log_blocks(at + 1..u64::MAX) > STALE_BLOCKS {
             replica.checkpoint().await.map_err(SendError::from)?;
@@ -100,14 +106,58 @@ impl Client {
         let rate = network.escalation.rate(self.to, replica.pool().rebuild_rate());
         let delivered = &|blocks| network.pacer.delivered(self.to, blocks, false);
         let obstacle = self.obstacle.take();
-        let rebuild =
-            Rebuild { replica, directory, link, channel, transfer: &transfer, vote, needed, obstacle, rate, delivered };
-        let result = rebuild.run().await;
-        if let Err(delta::Error::LastCopy { lba, crc }) = result {
-            self.obstacle = Some((lba, crc));
+        let membership = &snapshot.meta.last_membership;
+        let has_third_copy = membership.voter_ids().any(|id| {
+            let pool = membership.membership().get_node(&id).map(|node| node.pool);
+            let responds = |pool| directory.link(pool).is_ok_and(|link| !link.health().is_silent());
+            !ReplicaId(id).is_witness()
+                && ![self.to.0, vote.leader_id.node_id].contains(&id)
+                && pool.is_some_and(responds)
+        });
+        let is_second_copy = !has_third_copy && self.attempts_beside < MAX_ATTEMPTS_BESIDE;
+        let rebuild = Rebuild {
+            replica,
+            directory,
+            link,
+            channel,
+            transfer: &transfer,
+            vote,
+            needed,
+            obstacle,
+            is_second_copy,
+            rate,
+            delivered,
+        };
+        let result = match rebuild.run().await {
+            Err(delta::Error::SecondCopy) => self.send_whole(link, &transfer, vote, snapshot).await,
+            result => result.map_err(Error::from),
+        };
+        match &result {
+            Ok(_) => {
+                self.attempts_beside = 0;
+                network.escalation.ended(self.to, rate);
+            }
+            Err(Error::Delta(delta::Error::LastCopy { lba, crc })) => self.obstacle = Some((*lba, *crc)),
+            Err(Error::Delta(_) | Error::Full(SendError::GoesOn | SendError::Link(_))) => {}
+            // Only a delta rebuild can carry a lost block.
+            Err(Error::Full(SendError::Read(PoolError::Corrupt { .. }))) => self.attempts_beside = MAX_ATTEMPTS_BESIDE,
+            Err(_) => self.attempts_beside += 1,
         }
-        let vote = result?;
-        network.escalation.ended(self.to, rate);
-        Ok(vote)
+        result
+    }
+
+    /// The receiver keeps its old contents until the new ones are complete.
+    async fn send_whole(
+        &self,
+        link: &Link,
+        transfer: &Transfer,
+        vote: Vote,
+        snapshot: Snapshot,
+    ) -> Result<Vote, Error> {
+        let network = &self.network;
+        tokio::select! {
+            () = network.transfers.given_up() => Err(Error::Aborted),
+            sent = send(link, &network.directory, network.volume, transfer, vote, snapshot) => Ok(sent?),
+        }
     }
 }
