@@ -19,6 +19,8 @@ mod events;
 pub mod finalizer;
 pub mod lease;
 pub mod queue;
+#[doc(hidden)]
+pub mod reclaim;
 mod stop;
 mod workers;
 pub mod write;

@@ -3,6 +3,7 @@
 use ballast_api::control::VolumeRef;
 use ballast_api::control::pool_control_server::PoolControl as _;
 use ballast_api::{BlockCount, Lba};
+use ballast_planner::internal::membership::is_damaged;
 use ballast_pool::{Replica, inspect_on};
 use futures_util::FutureExt as _;
 use tonic::Request;
@@ -27,7 +28,13 @@ pub(crate) fn converge(world: &mut World) {
     let has_converged = |world: &World, volume: &Volume| {
         let replicas = replicas(world, volume);
         let last = replicas.iter().filter_map(|replica| replica.log_state().last).max_by_key(|mark| mark.index);
-        replicas.len() == volume.controller.wanted && replicas.iter().all(|replica| replica.applied() == last)
+        // A volume with lost blocks is not scaled down, and a block without any good copy may stay in a snapshot.
+        let statuses = || Vec::from_iter(world.nodes.iter().filter_map(|node| node.status(volume.id)));
+        let keeps_replicas =
+            !world.destroyed.is_empty() && volume.controller.is_settled && is_damaged(statuses().iter());
+        let wanted = volume.controller.wanted;
+        (replicas.len() == wanted || (replicas.len() > wanted && keeps_replicas))
+            && replicas.iter().all(|replica| replica.applied() == last)
     };
     world.expect(CONVERGE_MILLIS, "the replicas did not converge", |world| {
         world.clients.iter().all(Client::has_stopped) && world.volumes.iter().all(|volume| has_converged(world, volume))
@@ -69,7 +76,7 @@ fn scrub(world: &mut World) {
 
 /// The replicas must find that they agree.
 fn compare_maps(world: &mut World, at: usize) {
-    let (id, wanted) = (world.volumes[at].id, world.volumes[at].controller.wanted);
+    let (id, wanted) = (world.volumes[at].id, replicas(world, &world.volumes[at]).len());
     for _ in 0..10 {
         let Some((node, before)) = leader(&world.nodes, id) else {
             world.wait(2000);

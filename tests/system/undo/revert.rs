@@ -160,8 +160,9 @@ pub(crate) fn cancelled_after_a_newer_snapshot() -> Result<()> {
     volume(&cluster, "snapshot create disk old")?;
     let new = Model::fill(&cluster, 18 * MIB, 2)?;
     wait_unused(&cluster)?;
+    let second = next_second(&cluster)?;
     kill_midway(&cluster, &["--snapshot", "old"])?;
-    volume(&cluster, &format!("snapshot create disk newer --at @{}", next_second(&cluster)?))?;
+    volume(&cluster, &format!("snapshot create disk newer --at @{second}"))?;
     volume(&cluster, "revert disk --cancel")?;
     ensure!(snapshot_names(&cluster, "disk")? == ["old", "newer"]);
     new.expect(&cluster, "disk")

@@ -197,7 +197,10 @@ fn no_snapshot(handle: &str) -> Status {
 
 async fn existing_snapshot(cluster: &Cluster, parent: &str, name: &str) -> Result<(Origin, Taken), Status> {
     let source = format!("{parent}@{name}");
-    let parent = cluster.find(parent).await?.ok_or_else(|| no_snapshot(&source))?;
+    let mut parent = cluster.find(parent).await?.ok_or_else(|| no_snapshot(&source))?;
+    if !read_or_empty::<Snapshots>(&parent)?.0.contains_key(name) {
+        parent = super::unrecorded::recover(cluster, &parent).await?;
+    }
     match read_or_empty::<Snapshots>(&parent)?.0.remove(name) {
         Some(SnapshotRecord { id, state: SnapshotState::Ready(taken), .. }) => {
             Ok((Origin { source, volume: volume_id(&parent)?, snapshot: id }, taken))

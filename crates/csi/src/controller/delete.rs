@@ -6,13 +6,14 @@ use ballast_api::k8s::orphan::needs_its_volume;
 use ballast_api::k8s::records::{Origin, SNAPSHOTS_ONLY};
 use ballast_api::k8s::undelete::KEPT;
 use ballast_kubeutil::definition::{self, Definition};
+use ballast_kubeutil::reclaim;
 use kube::ResourceExt as _;
 use kube::api::{DeleteParams, Preconditions};
 use tonic::Status;
 
 use super::cluster::{Cluster, api_error, get, retry};
 use super::records::{CLONE_PREFIX, Published, Snapshots, is_live, read, read_or_empty, split_snapshot_handle};
-use super::{keep, share, snapshots};
+use super::{keep, share, snapshots, unrecorded};
 
 const SNAPSHOT_DEFINITIONS: [&str; 4] = [
     "volumesnapshots.snapshot.storage.k8s.io",
@@ -25,11 +26,12 @@ pub(super) async fn volume(cluster: &Cluster, name: &str) -> Result<(), Status> 
     let lock = cluster.lock(name).await;
     let Some(volume) = get(&cluster.volumes, name).await? else { return Ok(()) };
     if is_live(&volume) {
-        if let Some(needing) = needed_by(cluster, name).await? {
-            let note = format!("a PersistentVolume of this volume was deleted, but {needing} still needs the volume");
+        if let Some(why) = reason_to_stay(cluster, &volume).await? {
+            let note = format!("a PersistentVolume of this volume was deleted, but {why}");
             cluster.events.warning(&volume, "NotDeleted", &note).await;
             return Ok(());
         }
+        unrecorded::recover(cluster, &volume).await?;
         let kept = keep::record(cluster, &volume).await?.map(|kept| serde_json::json!(kept).to_string());
         // Left behind by clones whose creation was abandoned.
         for snapshot in read_or_empty::<Snapshots>(&volume)?.0.into_keys() {
@@ -43,6 +45,7 @@ pub(super) async fn volume(cluster: &Cluster, name: &str) -> Result<(), Status> 
                 return Err(Status::failed_precondition(format!("volume {name} is still published to node {node}")));
             }
             volume.annotations_mut().insert(SNAPSHOTS_ONLY.to_owned(), "true".to_owned());
+            volume.annotations_mut().remove(reclaim::BOUND_TO);
             if let Some(kept) = &kept {
                 volume.annotations_mut().insert(KEPT.to_owned(), kept.clone());
             }
@@ -55,15 +58,23 @@ pub(super) async fn volume(cluster: &Cluster, name: &str) -> Result<(), Status> 
     clone_snapshot(cluster, &volume).await
 }
 
-/// Another PersistentVolume with this handle than the one that Kubernetes reclaims.
-async fn needed_by(cluster: &Cluster, handle: &str) -> Result<Option<String>, Status> {
+/// Why the reclaiming of a PersistentVolume is no request to delete the volume, if it is none.
+async fn reason_to_stay(cluster: &Cluster, volume: &CStorVolume) -> Result<Option<String>, Status> {
+    let handle = &volume.name_any();
     let all = keep::persistent_volumes(cluster, handle).await?;
-    let Some(needing) = all.iter().find(|persistent| needs_its_volume(persistent)) else { return Ok(None) };
+    let Some(needing) = all.iter().find(|persistent| needs_its_volume(persistent)) else {
+        // The call may be repeated after the copy has gone.
+        let is_copy = volume.annotations().contains_key(reclaim::BOUND_TO)
+            && all.iter().all(|persistent| reclaim::is_copy(persistent, volume));
+        return Ok(
+            is_copy.then(|| format!("it was a restored copy; `kubectl ballast adopt {handle}` binds the volume"))
+        );
+    };
     if all.iter().all(needs_its_volume) {
         // A delayed repeat of the call that an undelete has undone.
         return Err(Status::failed_precondition(format!("the PersistentVolume of volume {handle} is not released")));
     }
-    Ok(Some(needing.name_any()))
+    Ok(Some(format!("{} still needs the volume", needing.name_any())))
 }
 
 pub(super) async fn snapshot(cluster: &Cluster, handle: &str) -> Result<(), Status> {

@@ -27,6 +27,7 @@ mod snapshot_options;
 mod snapshots;
 #[cfg(test)]
 mod tests;
+mod unrecorded;
 
 use std::sync::Arc;
 

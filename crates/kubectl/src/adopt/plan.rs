@@ -8,6 +8,7 @@ use ballast_api::k8s::attachments::{DRIVER, Published};
 use ballast_api::k8s::class::csi::Parameters;
 use ballast_api::k8s::orphan::{Found, Orphan};
 use ballast_api::k8s::records::{ADOPT, REQUIRE_ATTACHMENT, Record as _, SNAPSHOTS_ONLY, is_set};
+use ballast_api::k8s::undelete::KEPT;
 use ballast_api::k8s::volume::CStorVolumeSpec;
 use ballast_api::k8s::{CStorVolume, labels, quantity};
 use k8s_openapi::api::core::v1::PersistentVolume;
@@ -63,10 +64,15 @@ pub(super) fn objects(orphan: &Orphan, found: &Found, facts: &Facts) -> Result<V
     if let (Some(persistent), Some(_)) = (&facts.persistent, &facts.claim) {
         return Err(Missing::Bound(persistent.name_any()));
     }
-    let mut volume = match orphan.all("CStorVolume").next() {
+    let mut volume: CStorVolume = match orphan.all("CStorVolume").next() {
         Some(described) => serde_json::from_value(described.clone())?,
         None => undescribed(found, facts)?,
     };
+    let has_snapshots = volume.annotations().get(SNAPSHOTS).is_some_and(|records| records != "{}");
+    if !has_snapshots && !volume.annotations().contains_key(KEPT) {
+        // It was deleted by accident: only a PVC or a PersistentVolume can have kept it.
+        volume.annotations_mut().remove(SNAPSHOTS_ONLY);
+    }
     let mut all = Vec::from_iter(orphan.all("VolumeStandby").cloned());
     all.extend(orphan.all("VolumeSnapshotContent").chain(orphan.all("VolumeSnapshot")).cloned());
     if facts.persistent.is_none() && !is_set(&volume, SNAPSHOTS_ONLY) {

@@ -3,15 +3,16 @@
 use std::collections::BTreeMap;
 
 use ballast_api::k8s::records::ADOPT;
-use ballast_api::k8s::{BlockDevice, CStorPool, CStorPoolCluster, StoragePoolClaim};
+use ballast_api::k8s::{BlockDevice, BlockDeviceClaim, CStorPool, CStorPoolCluster, StoragePoolClaim};
 use kube::ResourceExt as _;
+use kube::api::{Patch, PatchParams};
 use serde_json::{Value, json};
 use tokio::time::sleep;
 
 use super::Run;
 use super::objects::rank;
 use crate::error::Error;
-use crate::mover::cluster::POLL;
+use crate::mover::cluster::{POLL, unless};
 
 /// How often to look whether the pools respond.
 const POLLS: u32 = 300;
@@ -20,6 +21,10 @@ const RECORDING_POLLS: u32 = 8;
 
 fn responds(pool: &CStorPool) -> bool {
     pool.status.as_ref().is_some_and(|status| ["Healthy", "Degraded"].contains(&status.phase.as_str()))
+}
+
+fn is_leaving(claim: &BlockDeviceClaim) -> bool {
+    claim.metadata.deletion_timestamp.is_some()
 }
 
 /// Whether a string anywhere in the specs of these objects is the name.
@@ -77,6 +82,28 @@ impl Run<'_> {
         self.cluster.merge(&self.cluster.within::<BlockDevice>(&self.namespace), device, &patch).await
     }
 
+    async fn device_claim(&self, device: &str) -> Result<Option<BlockDeviceClaim>, Error> {
+        self.cluster.get(&self.cluster.within(&self.namespace), &format!("bdc-{device}")).await
+    }
+
+    /// Ends the claim of a CStorPool that was removed with its finalizer. Nothing is wiped.
+    async fn unclaim(&self, name: &str) -> Result<(), Error> {
+        let (devices, claim) = (self.cluster.within::<BlockDevice>(&self.namespace), self.device_claim(name).await?);
+        let is_claimed = |device: BlockDevice| device.status.is_some_and(|status| status.claim_state == "Claimed");
+        if !claim.as_ref().is_none_or(is_leaving) || !self.cluster.get(&devices, name).await?.is_some_and(is_claimed) {
+            return Ok(());
+        }
+        if let Some(claim) = claim {
+            let claims = self.cluster.within::<BlockDeviceClaim>(&self.namespace);
+            let patch = json!({"metadata": {"uid": claim.uid(), "finalizers": null}});
+            unless(&[404], self.cluster.merge(&claims, &claim.name_any(), &patch).await)?;
+        }
+        self.cluster.merge(&devices, name, &json!({"spec": {"claimRef": null}})).await?;
+        let (params, patch) = (PatchParams::default(), Patch::Merge(json!({"status": {"claimState": "Unclaimed"}})));
+        let doing = format!("update BlockDevice {name}");
+        self.cluster.call(&doing, async || devices.patch_status(name, &params, &patch).await).await.map(drop)
+    }
+
     /// Marks the devices of the pools that have no object, and returns those that a claim will take.
     async fn adopt_devices(&mut self, mut known: Vec<Value>) -> Result<Vec<String>, Error> {
         let pools = self.pools().await?;
@@ -88,8 +115,11 @@ impl Run<'_> {
             let has_object = |id: &String| {
                 pools.iter().any(|pool| pool.status.as_ref().is_some_and(|s| s.pool_id.as_ref() == Some(id)))
             };
-            let is_left =
-                status.claim_state == "Unclaimed" && status.state == "Active" && !mention(&known, &device.name_any());
+            let is_free = match status.claim_state.as_str() {
+                "Claimed" => self.device_claim(&device.name_any()).await?.is_none_or(|claim| is_leaving(&claim)),
+                state => state == "Unclaimed",
+            };
+            let is_left = is_free && status.state == "Active" && !mention(&known, &device.name_any());
             if let Some(id) = status.pool_id.filter(|id| is_left && !id.is_empty() && !has_object(id)) {
                 by_pool.entry(id).or_default().push(device.name_any());
             }
@@ -121,6 +151,7 @@ impl Run<'_> {
         }
         for device in taken.iter().filter(|_| !self.args.dry_run) {
             self.mark(device, Some("true")).await?;
+            self.unclaim(device).await?;
         }
         Ok(taken)
     }

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use ballast_api::k8s::records::{SNAPSHOTS_ONLY, is_set};
 use ballast_api::k8s::undelete::{KEPT, Kept, UNDELETING};
 use ballast_api::k8s::{CStorVolume, labels};
+use ballast_kubeutil::reclaim::KEEPING_ENDED;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::api::{DeleteParams, Preconditions};
 use kube::{Api, ResourceExt as _};
@@ -90,8 +91,12 @@ impl KeptVolume {
                 return Ok(false);
             }
             self.check(cluster, &current, None).await?;
+            let deleted_s = Kept::of(&current).and_then(Result::ok).map(|kept| kept.deleted_s.to_string());
             let result = if has_snapshots(&current) {
                 self.patch(cluster, &current, json!({"annotations": {KEPT: null, UNDELETING: null}})).await
+            } else if deleted_s.is_some() && current.annotations().get(KEEPING_ENDED) != deleted_s.as_ref() {
+                // Without it, the operator takes the deletion for an accident.
+                self.patch(cluster, &current, json!({"annotations": {KEEPING_ENDED: deleted_s}})).await
             } else {
                 let unchanged = Preconditions { uid: current.uid(), resource_version: current.resource_version() };
                 let (doing, params) =

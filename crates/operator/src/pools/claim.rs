@@ -289,7 +289,7 @@ async fn delete(claims: &Api<StoragePoolClaim>, claim: &StoragePoolClaim, contex
     let pools = all.list(&claim_selector).await?.items;
     let forced = claim.annotations().get(labels::FORCE_DELETE).is_some_and(|value| value == "true");
     let name = claim.name_any();
-    let volumes = context.volumes.state().iter().filter(|volume| volume.spec.storage_pool_claim == name).count();
+    let volumes = crate::volumes::orphans::count_with_objects(&name, context);
     protect(claim, &pools, context).await;
     if volumes > 0 && !forced {
         let note = format!(

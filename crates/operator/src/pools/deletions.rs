@@ -18,6 +18,7 @@ use crate::api;
 use crate::context::Context;
 use crate::pending_deletion::{KEPT, PendingDeletion, pending_deletions};
 use crate::retire::retire;
+use crate::volumes::orphans;
 
 /// The pool's next poll waits for the retirements. One that takes longer continues in the pool.
 const RETIREMENT_WAIT: Duration = Duration::from_secs(3);
@@ -31,13 +32,29 @@ fn needs_audit(pool: &CStorPool, pending: &PendingDeletion, context: &Context) -
     pending.replica != 0 && !pending.unused && (is_live(pending.volume, context) || is_orphan(pending.volume, context))
 }
 
-/// Whether the volume has no object, and a replica that nobody has asked to delete.
+fn has_no_deletion(pool: &CStorPool, volume: VolumeId) -> bool {
+    pending_deletions(pool).iter().all(|pending| pending.volume != volume)
+}
+
+/// Whether the volume has no object, and a replica that nobody has asked to delete. That one may be down or lost.
 fn is_orphan(volume: VolumeId, context: &Context) -> bool {
-    let stays = |pool: &str| {
-        context.pool(pool).is_some_and(|pool| pending_deletions(&pool).iter().all(|pending| pending.volume != volume))
-    };
+    let responding = context.observations.replicas(volume).into_iter().map(|(pool, _)| pool);
+    let mut holders = responding.chain(orphans::recorded_pools(volume, context).into_iter().flatten());
     context.volumes_with_id(volume).is_empty()
-        && context.observations.replicas(volume).iter().any(|(pool, _)| stays(pool))
+        && holders.any(|pool| context.pool(&pool).is_none_or(|pool| has_no_deletion(&pool, volume)))
+}
+
+/// Whether only a member's pool that does not respond could show that the volume is an orphan.
+fn may_be_orphan(pool: &CStorPool, pending: &PendingDeletion, context: &Context) -> bool {
+    let held = context.observations.replica(&pool.name_any(), pending.volume).filter(|_| pending.replica != 0);
+    let members = held.map(|held| held.members).unwrap_or_default();
+    let is_silent_member = |other: &CStorPool| {
+        let id = other.status.as_ref().and_then(|status| status.pool_id.as_ref()?.parse::<PoolId>().ok());
+        id.is_some_and(|id| members.iter().any(|member| member.pool == id.to_bytes()))
+            && context.observations.fresh(&other.name_any()).is_none()
+    };
+    context.volumes_with_id(pending.volume).is_empty()
+        && context.pools.state().iter().any(|other| is_silent_member(other) && has_no_deletion(other, pending.volume))
 }
 
 /// Checks an administrator's request to delete the replica of a volume that exists. It may be out of date.
@@ -94,7 +111,7 @@ pub(super) async fn carry_out(pool: &CStorPool, context: &Context, endpoint: &st
     // The volume's controller has yet to decide whether its data stays.
     all.retain(|pending| context.volumes_with_id(pending.volume).is_empty() || is_live(pending.volume, context));
     let (audited, plain): (Vec<_>, Vec<_>) = all.into_iter().partition(|pending| needs_audit(pool, pending, context));
-    for pending in plain {
+    for pending in plain.into_iter().filter(|pending| !may_be_orphan(pool, pending, context)) {
         delete(pool, context, (endpoint, id), pending).await;
     }
     let retirements = stream::iter(audited)

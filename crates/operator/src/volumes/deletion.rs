@@ -6,7 +6,7 @@ use ballast_api::k8s::records::{SNAPSHOTS_ONLY, is_set};
 use ballast_api::k8s::undelete::KEPT;
 use ballast_api::k8s::{CStorVolume, CStorVolumeReplica, labels};
 use ballast_kubeutil::definition::Definition;
-use ballast_kubeutil::finalizer;
+use ballast_kubeutil::{finalizer, reclaim};
 use k8s_openapi::api::apps::v1::Deployment;
 use k8s_openapi::api::core::v1::{ConfigMap, PersistentVolume, PersistentVolumeClaim, Secret, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
@@ -14,7 +14,7 @@ use kube::api::ListParams;
 use kube::{Api, ResourceExt as _};
 
 use super::members::list_replicas;
-use super::{objects, orphans, removal, share, usage};
+use super::{binding, kept, objects, orphans, removal, share, usage};
 use crate::context::Context;
 use crate::error::Error;
 use crate::{api, lost};
@@ -34,6 +34,8 @@ enum Reason {
     Claim(String),
     #[error("it has VolumeSnapshots")]
     Snapshots,
+    #[error("it is kept for an undelete")]
+    Kept,
 }
 
 /// Returns whether the object is finalized.
@@ -72,9 +74,10 @@ async fn reason_to_keep(
         persistent.extend(api::get(&Api::<PersistentVolume>::all(context.client.clone()), &cached.name_any()).await?);
     }
     let has_snapshots = usage::snapshots(volume).is_none_or(|all| all.values().any(|one| one["state"] != "deleting"));
+    let needs_it = |one: &PersistentVolume| needs_its_volume(one) || reclaim::is_copy(one, volume);
     // A provisioner has deleted it for good, so it would go anyway.
     let is_reclaimed = !volume.annotations().contains_key(KEPT)
-        && (is_set(volume, SNAPSHOTS_ONLY) || persistent.iter().any(|one| !needs_its_volume(one)))
+        && (is_set(volume, SNAPSHOTS_ONLY) || persistent.iter().any(|one| !needs_it(one)))
         && !has_snapshots;
     match definition {
         _ if is_reclaimed => {}
@@ -88,15 +91,14 @@ async fn reason_to_keep(
     if is_set(volume, labels::FORCE_DELETE) {
         return Ok(None);
     }
-    if let Some(needing) = persistent.iter().find(|one| needs_its_volume(one)) {
+    if let Some(needing) = persistent.iter().find(|one| needs_it(one)) {
         return Ok(Some(Reason::PersistentVolume(needing.name_any())));
     }
-    if let Some((namespace, claim)) = usage::claim_of(volume, context) {
-        let found = api::get::<PersistentVolumeClaim>(&api::namespaced(&context.client, &namespace), &claim).await?;
-        let bound = found.filter(|found| found.metadata.deletion_timestamp.is_none());
-        if bound.and_then(|found| found.spec?.volume_name).is_some_and(|bound| bound == name) {
-            return Ok(Some(Reason::Claim(format!("{namespace}/{claim}"))));
-        }
+    if let Some(claim) = binding::remaining_claim(volume, context).await? {
+        return Ok(Some(Reason::Claim(claim)));
+    }
+    if kept::is_running(volume) {
+        return Ok(Some(Reason::Kept));
     }
     Ok(has_snapshots.then_some(Reason::Snapshots))
 }
@@ -134,6 +136,7 @@ async fn delete(volume: &CStorVolume, context: &Context) -> Result<(), Error> {
     let deletions = replicas.iter().map(|replica| removal::delete_replica(volume, replica, &replicas, context));
     futures_util::future::try_join_all(deletions).await?;
     removal::release_kept_replicas(volume, context).await?;
+    orphans::forget(volume, context).await?;
     api::delete(&context.own::<ConfigMap>(), &objects::target_name(volume)).await?;
     Ok(api::delete(&context.own::<Service>(), &volume.name_any()).await?)
 }

@@ -12,6 +12,7 @@ use ballast_api::k8s::records::{SALVAGE_CONFIRM, SALVAGE_FROM, SALVAGE_REPORTED}
 use ballast_api::k8s::standby::STANDBY;
 use ballast_api::k8s::{CStorVolume, VolumeStandby};
 use ballast_api::rewind::STATUS_ANNOTATION;
+use ballast_kubeutil::reclaim::BOUND_TO;
 use futures_util::{StreamExt as _, future, stream};
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::api::{ApiResource, DynamicObject, GroupVersionKind, ListParams};
@@ -39,7 +40,8 @@ const MAX_BYTES: usize = 250 << 10;
 const SNAPSHOT_GROUP: &str = "snapshot.storage.k8s.io";
 
 /// The annotations of a CStorVolume that change often, or that are requests which must not return.
-const TRANSIENT: [&str; 9] = [
+const TRANSIENT: [&str; 10] = [
+    BOUND_TO,
     STATUS_ANNOTATION,
     TARGET_STOPPED,
     SALVAGE_FROM,

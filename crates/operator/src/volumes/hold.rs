@@ -11,6 +11,7 @@ use kube::ResourceExt as _;
 use kube::api::ListParams;
 use serde_json::Value;
 
+use super::binding;
 use super::usage::{claim_of, is_bound, is_standby};
 use crate::api;
 use crate::context::Context;
@@ -35,7 +36,9 @@ pub(super) fn recorded(volume: &CStorVolume) -> Option<Hold> {
 
 /// The hold according to the object that holds the volume. If that cannot be read, no failure is assumed.
 pub(super) async fn current(volume: &CStorVolume, context: &Context) -> Option<Hold> {
-    let Some(hold) = recorded(volume) else { return deleted_but_bound(volume, context) };
+    let Some(hold) = recorded(volume) else {
+        return deleted_but_bound(volume, context).or(unbound_claim(volume, context).await);
+    };
     let failure = match hold.cause {
         Cause::Reverting => abandoned_revert(volume, context).await,
         Cause::Restoring => failed_restore(volume, context).await,
@@ -52,6 +55,16 @@ fn deleted_but_bound(volume: &CStorVolume, context: &Context) -> Option<Hold> {
     );
     (is_set(volume, SNAPSHOTS_ONLY) && is_bound(volume, context))
         .then_some(Hold { cause: Cause::TargetNotServing, text })
+}
+
+async fn unbound_claim(volume: &CStorVolume, context: &Context) -> Option<Hold> {
+    if !binding::is_lost(volume, context) {
+        return None;
+    }
+    let claim = binding::remaining_claim(volume, context).await.ok()??;
+    let text =
+        format!("the PersistentVolume of PVC {claim} is lost; run `kubectl ballast adopt {}`", volume.name_any());
+    Some(Hold { cause: Cause::TargetNotServing, text })
 }
 
 async fn abandoned_revert(volume: &CStorVolume, context: &Context) -> Option<Hold> {

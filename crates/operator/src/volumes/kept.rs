@@ -12,8 +12,9 @@ use ballast_api::control::{PoolStatus, ReplicaStatus};
 use ballast_api::k8s::records::{Origin, Record as _, SNAPSHOTS_ONLY, is_set, volume_id};
 use ballast_api::k8s::undelete::{KEPT, Kept, UNDELETING};
 use ballast_api::k8s::{CStorPool, CStorVolume};
+use ballast_kubeutil::reclaim::KEEPING_ENDED;
 use jiff::Timestamp;
-use kube::api::{DeleteParams, Preconditions};
+use kube::api::{DeleteParams, Patch, PatchParams, Preconditions};
 use kube::{Api, ResourceExt as _};
 use serde_json::json;
 use tokio::time::Instant;
@@ -49,6 +50,12 @@ pub(super) fn note(volume: &CStorVolume) -> String {
 /// The pools in which a kept volume has given up its replica. After an undelete, there are none.
 pub(super) fn yielded(volume: &CStorVolume) -> Vec<String> {
     Kept::of(volume).and_then(Result::ok).map(|kept| kept.yielded).unwrap_or_default()
+}
+
+/// Whether the volume is kept, and nobody has ended that.
+pub(super) fn is_running(volume: &CStorVolume) -> bool {
+    let has_ended = |kept: Kept| volume.annotations().get(KEEPING_ENDED) == Some(&kept.deleted_s.to_string());
+    Kept::of(volume).is_some_and(|kept| !kept.is_ok_and(has_ended))
 }
 
 /// Never returns.
@@ -133,7 +140,7 @@ impl Keeper {
         for Candidate { volume, kept } in candidates {
             let key = (volume.name_any(), kept.deleted_s);
             let countdown = before.remove(&key).unwrap_or_else(|| Countdown::start(kept, now_s));
-            if countdown.has_ended(kept, now_s) && release(volume, context).await {
+            if countdown.has_ended(kept, now_s) && release(volume, kept, context).await {
                 self.shortages.clear();
                 let note = format!("PVC {} can no longer be undeleted", claim_of(kept));
                 context.publish_event(&**volume, false, "KeptVolumeExpired", &note).await;
@@ -170,7 +177,7 @@ impl Keeper {
             let mut others = holders.iter().map(|replica| &replica.summary).filter(|one| !one.is_witness);
             if others.any(|other| !kept.yielded.contains(&other.pool) && !is_short(&other.pool, context)) {
                 yield_replica(volume, kept, &pool, context).await;
-            } else if release(volume, context).await {
+            } else if release(volume, kept, context).await {
                 let (volume, claim) = (volume.name_any(), claim_of(kept));
                 let note = format!("deleted the kept volume {volume} of PVC {claim}: pool {name} is short of space");
                 context.publish_event(&*pool, true, "KeptVolumeYielded", &note).await;
@@ -242,15 +249,21 @@ fn has_snapshots(volume: &CStorVolume) -> bool {
 }
 
 /// Deletes the volume, or leaves that to the deletion of its last VolumeSnapshot. Returns whether it succeeded.
-async fn release(volume: &CStorVolume, context: &Context) -> bool {
+async fn release(volume: &CStorVolume, kept: &Kept, context: &Context) -> bool {
     let volumes: Api<CStorVolume> = api::namespaced(&context.client, &context.options.namespace);
     let (name, resource_version) = (volume.name_any(), volume.resource_version());
     let result = if has_snapshots(volume) {
         let patch = json!({ "metadata": { "resourceVersion": resource_version, "annotations": { KEPT: null } } });
         api::merge(&volumes, &name, &patch).await
     } else {
-        let unchanged = Preconditions { uid: volume.uid(), resource_version };
-        volumes.delete(&name, &DeleteParams::default().preconditions(unchanged)).await.map(drop)
+        let annotations = json!({ KEEPING_ENDED: kept.deleted_s.to_string() });
+        let patch = json!({ "metadata": { "resourceVersion": resource_version, "annotations": annotations } });
+        let delete = async {
+            let ended = volumes.patch(&name, &PatchParams::default(), &Patch::Merge(patch)).await?;
+            let unchanged = Preconditions { uid: volume.uid(), resource_version: ended.resource_version() };
+            volumes.delete(&name, &DeleteParams::default().preconditions(unchanged)).await.map(drop)
+        };
+        delete.await
     };
     if let Err(error) = &result {
         tracing::info!(volume = name, %error, "cannot release a kept volume; will check it again");

@@ -6,6 +6,7 @@
 //! `deletion` decides whether the data goes with a CStorVolume. `description`, `orphans` and `adopt` bring one back.
 
 mod adopt;
+mod binding;
 mod capacity;
 mod deletion;
 pub(crate) mod description;

@@ -1,4 +1,4 @@
-//! Publishes the volumes that exist only in their pools, for `kubectl ballast adopt`.
+//! Publishes the volumes that have lost their CStorVolume or their PersistentVolume, for `kubectl ballast adopt`.
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
@@ -9,12 +9,12 @@ use ballast_api::k8s::{CStorPool, CStorVolume, labels};
 use ballast_api::{BlockCount, ReplicaId, VolumeId};
 use ballast_planner::internal::lineage;
 use k8s_openapi::api::apps::v1::Deployment;
-use k8s_openapi::api::core::v1::{ConfigMap, Service};
+use k8s_openapi::api::core::v1::{ConfigMap, PersistentVolume, PersistentVolumeClaim, Service};
 use kube::ResourceExt as _;
 use kube::api::ListParams;
 use kube::runtime::reflector::Lookup;
 
-use super::description;
+use super::{binding, description};
 use crate::api::{self, Object};
 use crate::context::Context;
 use crate::error::Error;
@@ -30,7 +30,13 @@ pub(crate) async fn run(context: &Context) {
     let mut published = HashMap::new();
     loop {
         tokio::time::sleep(INTERVAL).await;
-        let (ids, all) = (orphaned(context), records(context));
+        binding::record_all(context).await;
+        let (mut ids, all) = (orphaned(context), records(context));
+        for volume in context.volumes.state().iter().filter(|volume| binding::is_lost(volume, context)) {
+            ids.extend(volume_id(volume));
+            // No watch attributes a PersistentVolume or a PVC to its volume.
+            context.agenda.wake(&volume.name_any());
+        }
         let has_lost_pools = all.iter().any(|orphan| orphan.all("CStorPool").next().is_some());
         let records: HashMap<_, _> =
             all.into_iter().filter_map(|orphan| Some((orphan.volume.as_ref()?.id, orphan))).collect();
@@ -73,6 +79,29 @@ fn records(context: &Context) -> Vec<Orphan> {
     let prefix = lost::record_name("");
     let maps = context.config_maps.state_filter(|map| Lookup::name(map).is_some_and(|name| name.starts_with(&prefix)));
     maps.iter().filter_map(|map| Orphan::of(&map.unpack())).collect()
+}
+
+/// The pools that held the volume according to its record, if it has one.
+pub(crate) fn recorded_pools(id: VolumeId, context: &Context) -> Option<Vec<String>> {
+    let map = context.unpacked(&context.config_maps, &lost::record_name(id))?;
+    Some(Orphan::of(&map)?.volume?.pools)
+}
+
+/// The volumes in the pools of a StoragePoolClaim, with or without a CStorVolume.
+pub(crate) fn count_with_objects(claim: &str, context: &Context) -> usize {
+    let orphans = records(context).into_iter().filter_map(|orphan| orphan.volume);
+    orphans.filter(|found| found.pool_claim == claim && context.volumes_with_id(found.id).is_empty()).count()
+        + context.volumes.state().iter().filter(|volume| volume.spec.storage_pool_claim == claim).count()
+}
+
+/// Deletes the record of a volume whose data is being deleted.
+pub(super) async fn forget(volume: &CStorVolume, context: &Context) -> Result<(), Error> {
+    match volume_id(volume) {
+        Ok(id) if recorded_pools(id, context).is_some() => {
+            Ok(api::delete(&context.own::<ConfigMap>(), &lost::record_name(id)).await?)
+        }
+        _ => Ok(()),
+    }
 }
 
 /// `None` if no pool that responds holds the volume.
@@ -142,6 +171,11 @@ async fn withdraw(found: &Found, has_lost_pools: bool, context: &Context) -> Res
         delete_all(context.own::<Deployment>(), &dependents).await?;
         delete_all(context.own::<Service>(), &dependents).await?;
         delete_all(context.own::<ConfigMap>(), &dependents).await?;
+        if context.features.shares.is_some() {
+            let server = format!("{}-nfs", found.name);
+            api::delete(&context.own::<PersistentVolumeClaim>(), &server).await?;
+            api::delete(&kube::Api::<PersistentVolume>::all(context.client.clone()), &server).await?;
+        }
     }
     if is_adopted || is_purged {
         api::delete(&context.own::<ConfigMap>(), &lost::record_name(found.id)).await?;

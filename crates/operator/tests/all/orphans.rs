@@ -49,7 +49,7 @@ fn has_target(cluster: &Cluster) -> bool {
 #[tokio::test(start_paused = true)]
 async fn the_data_goes_only_if_nothing_needs_it_or_the_administrator_insists() {
     type Case = (&'static str, &'static str, fn(&Cluster), bool);
-    let cases: [Case; 9] = [
+    let cases: [Case; 11] = [
         ("bound", "Delete", |_| {}, true),
         ("retained", "Retain", release, true),
         ("a lost PVC", "Delete", |c| _ = c.sim.delete::<PersistentVolume>("", VOLUME), true),
@@ -61,6 +61,8 @@ async fn the_data_goes_only_if_nothing_needs_it_or_the_administrator_insists() {
             |c| (unbind(c), c.sim.fault(Fault::every(1).kind("customresourcedefinitions").status(403))).1,
             true,
         ),
+        ("a restored copy", "Delete", |c| (unbind(c), c.bind(VOLUME, "Delete"), release(c)).2, true),
+        ("kept", "Delete", |c| (unbind(c), annotate(c, "openebs.io/kept", r#"{"deletedS":1}"#)).1, true),
         ("reclaimed", "Delete", release, false),
         ("unbound", "Retain", unbind, false),
         ("forced", "Retain", |c| annotate(c, labels::FORCE_DELETE, "true"), false),
@@ -169,5 +171,30 @@ async fn a_request_to_delete_a_working_replica_is_withdrawn() {
         .await;
     assert!(cluster.pools().iter().all(|pool| !pool.annotations().contains_key(&key)));
     assert_eq!(cluster.data_plane.replica_count(), 3);
+    operator.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_lost_persistent_volume_is_reported_and_can_be_adopted() {
+    let (cluster, operator) = bound("Delete").await;
+    annotate(&cluster, labels::PVC_NAMESPACE, "shop");
+    annotate(&cluster, labels::PERSISTENT_VOLUME_CLAIM, "db");
+    cluster.sim.delete::<PersistentVolume>("", VOLUME);
+    cluster.until("it is reported", |c| c.phase(VOLUME) == "Offline" && c.orphans().len() == 1).await;
+    assert_eq!(cluster.orphans()[0].all("PersistentVolume").count(), 1);
+    cluster.sim.delete::<PersistentVolumeClaim>("shop", "db");
+    cluster.bind(VOLUME, "Delete");
+    cluster.until("it is bound", |c| c.phase(VOLUME) == "Healthy" && c.orphans().is_empty()).await;
+    operator.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_deleted_claim_leaves_the_pools_of_an_orphan_alone() {
+    let (cluster, operator) = bound("Delete").await;
+    cluster.sim.delete::<CStorVolume>(NAMESPACE, VOLUME);
+    cluster.sim.delete::<StoragePoolClaim>("", "cstor-pool");
+    sleep(Duration::from_secs(300)).await;
+    let pools = cluster.sim.list::<CStorPool>();
+    assert!(pools.len() == 3 && pools.iter().all(|pool| pool.metadata.deletion_timestamp.is_none()));
     operator.stop().await;
 }

@@ -170,3 +170,20 @@ async fn the_other_replicas_stay_until_they_are_discarded() {
     cluster.until("the volume is rebuilt", |c| c.phase(VOLUME) == "Healthy").await;
     operator.stop().await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn they_stay_too_if_the_volume_is_an_orphan_and_its_survivor_is_down() {
+    let (cluster, operator, pools) = cluster(3).await;
+    cluster.bind(VOLUME, "Delete");
+    stop(&cluster, &pools[1..]).await;
+    request(&cluster, &pools[0]).await;
+    confirm(&cluster).await;
+    cluster.sim.delete::<CStorVolume>(NAMESPACE, VOLUME);
+    settle().await;
+    cluster.data_plane.stop(&pools[0]);
+    settle().await;
+    pools[1..].iter().for_each(|pool| cluster.data_plane.restart(pool));
+    tokio::time::sleep(Duration::from_secs(300)).await;
+    assert_eq!(cluster.data_plane.replica_count(), 3);
+    operator.stop().await;
+}

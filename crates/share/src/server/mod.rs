@@ -20,6 +20,7 @@ use std::time::Duration;
 
 use ballast_api::VolumeId;
 use ballast_api::k8s::CStorVolume;
+use ballast_api::k8s::records::volume_id;
 use ballast_api::k8s::records::{Record as _, RecordError};
 use futures_util::{Stream, StreamExt as _};
 use kube::runtime::{WatchStreamExt as _, watcher};
@@ -44,7 +45,7 @@ const START_TIMEOUT: Duration = Duration::from_secs(300);
 pub struct Options {
     /// The name of the CStorVolume.
     pub volume: String,
-    /// Its uid, which identifies the server and its file system to clients.
+    /// Its id or its uid, which identifies the server and its file system to clients.
     pub uid: VolumeId,
     /// Where the volume is mounted.
     pub export: PathBuf,
@@ -135,10 +136,10 @@ async fn lock(root: &File) -> Result<(), Error> {
 /// The volume's clients, now and after each change. While the API server is down, nothing changes.
 fn watch_clients(volumes: Api<CStorVolume>, options: &Options) -> impl Stream<Item = Result<Clients, RecordError>> {
     let own = watcher::Config::default().fields(&format!("metadata.name={}", options.volume));
-    let uid = options.uid.to_string();
+    let (id, uid) = (options.uid, options.uid.to_string());
     watcher(volumes, own).default_backoff().applied_objects().filter_map(move |change| {
         let volume = change.inspect_err(|error| warn!(%error, "cannot watch the volume")).ok();
-        let volume = volume.filter(|volume| volume.uid().as_ref() == Some(&uid));
+        let volume = volume.filter(|volume| volume.uid().as_ref() == Some(&uid) || volume_id(volume) == Some(id));
         std::future::ready(volume.map(|volume| Clients::read(&volume).map(Option::unwrap_or_default)))
     })
 }

@@ -107,3 +107,37 @@ async fn a_snapshot_outlives_the_definition_of_volume_snapshots() {
     delete::snapshot(&world.controller(), "v@s").await.unwrap();
     assert!(crate::controller::snapshots::find(&world.controller(), "v", "s").await.unwrap().is_some());
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_restored_copy_of_a_persistent_volume_deletes_nothing() {
+    let world = provisioned(Some("Released")).await;
+    let bind = |volume: &mut CStorVolume| {
+        volume.annotations_mut().insert(ballast_kubeutil::reclaim::BOUND_TO.into(), "the original".into());
+    };
+    world.sim.edit(NS, "v", bind).unwrap();
+    delete::volume(&world.controller(), "v").await.unwrap();
+    world.sim.delete::<PersistentVolume>("", "v");
+    delete::volume(&world.controller(), "v").await.unwrap();
+    world.publish("a", Mode::SingleNodeWriter).await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_snapshot_that_an_older_copy_of_its_volume_lacks_keeps_the_volume() {
+    use kube::api::{ApiResource, DynamicObject, GroupVersionKind, Patch};
+
+    let world = World::new();
+    create::create(&world.controller(), request("v")).await.unwrap();
+    let older = world.volume("v").metadata.annotations;
+    world.snapshot("s").await.unwrap();
+    world.sim.cluster_scoped("snapshot.storage.k8s.io", "volumesnapshotcontents");
+    let kind = ApiResource::from_gvk(&GroupVersionKind::gvk("snapshot.storage.k8s.io", "v1", "VolumeSnapshotContent"));
+    let contents = kube::Api::<DynamicObject>::all_with(world.sim.client("test"), &kind);
+    contents.create(&Default::default(), &DynamicObject::new("content", &kind).data(json!({}))).await.unwrap();
+    let status = Patch::Merge(json!({ "status": { "snapshotHandle": "v@s" } }));
+    contents.patch_status("content", &Default::default(), &status).await.unwrap();
+    world.sim.edit(NS, "v", |volume: &mut CStorVolume| volume.metadata.annotations.clone_from(&older)).unwrap();
+
+    delete::volume(&world.controller(), "v").await.unwrap();
+    let record = crate::controller::snapshots::find(&world.controller(), "v", "s").await.unwrap();
+    assert!(record.is_some_and(|record| record.taken().is_some()));
+}

@@ -139,7 +139,7 @@ async fn delete(
 ) -> Result<Progress, Error> {
     let name = cluster.name_any();
     let force = cluster.annotations().get(labels::FORCE_DELETE).filter(|value| *value == "true");
-    let volumes = context.volumes.state().iter().filter(|volume| volume.spec.storage_pool_claim == name).count();
+    let volumes = crate::volumes::orphans::count_with_objects(&name, context);
     if !claim.is_closing() {
         api::merge(claims, &name, &json!({ "metadata": { "annotations": { labels::CLOSING: "true" } } })).await?;
     }

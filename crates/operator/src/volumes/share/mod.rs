@@ -115,8 +115,8 @@ async fn ensure_claim(volume: &CStorVolume, context: &Context) -> Result<Option<
 
 /// Returns whether a pod is ready.
 async fn ensure_deployment(volume: &CStorVolume, options: &ShareOptions, context: &Context) -> Result<bool, Error> {
-    let wanted = objects::deployment(&context.options, options, volume);
     let current = context.unpacked(&context.deployments, &objects::name(volume));
+    let wanted = objects::deployment(&context.options, options, volume, current.as_deref());
     if current
         .as_deref()
         .is_none_or(|current| api::differs(&wanted, current) && context.restarts.try_start(Restart::NfsServer))

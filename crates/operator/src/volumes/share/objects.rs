@@ -97,13 +97,29 @@ pub(super) fn claim(options: &Options, volume: &CStorVolume) -> PersistentVolume
     PersistentVolumeClaim { metadata: metadata(options, volume), spec: Some(spec), ..PersistentVolumeClaim::default() }
 }
 
+/// The argument that the clients' file handles depend on. The volume's id outlasts an adoption, but a server that
+/// version 0.2.0 started has the uid of the object.
+fn identity(volume: &CStorVolume, current: Option<&Deployment>) -> String {
+    let of_object = format!("--uid={}", volume.uid().unwrap_or_default());
+    let args = current.and_then(|current| current.spec.template.spec.as_ref()?.containers.first()?.args.as_ref());
+    match ballast_api::k8s::records::volume_id(volume) {
+        Some(id) if !args.is_some_and(|args| args.contains(&of_object)) => format!("--uid={id}"),
+        _ => of_object,
+    }
+}
+
 /// It has no probes: the server refuses connections until it is ready, and exits if it hangs.
-pub(super) fn deployment(options: &Options, share: &ShareOptions, volume: &CStorVolume) -> Deployment {
+pub(super) fn deployment(
+    options: &Options,
+    share: &ShareOptions,
+    volume: &CStorVolume,
+    current: Option<&Deployment>,
+) -> Deployment {
     let args = [
         String::from("nfs-server"),
         format!("--namespace={}", options.namespace),
         format!("--volume={}", volume.name_any()),
-        format!("--uid={}", volume.uid().unwrap_or_default()),
+        identity(volume, current),
     ];
     let mut security = unprivileged(0);
     security.se_linux_options.clone_from(&share.se_linux_options);

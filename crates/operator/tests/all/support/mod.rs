@@ -147,7 +147,9 @@ impl Cluster {
 
     /// Creates PVC shop/db and its PersistentVolume, bound to each other.
     pub(crate) fn bind(&self, volume: &str, reclaim_policy: &str) {
-        self.sim.namespace("shop").unwrap();
+        if self.sim.get::<k8s_openapi::api::core::v1::Namespace>("", "shop").is_none() {
+            self.sim.namespace("shop").unwrap();
+        }
         let claim = json!({
             "metadata": {"name": "db", "namespace": "shop", "labels": {"app": "db"}},
             "spec": {"volumeName": volume},
