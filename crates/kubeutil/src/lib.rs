@@ -13,14 +13,12 @@
 mod client;
 mod compat;
 pub mod decode;
-#[doc(hidden)]
-pub mod definition;
 mod events;
 pub mod finalizer;
+#[doc(hidden)]
+pub mod internal;
 pub mod lease;
 pub mod queue;
-#[doc(hidden)]
-pub mod reclaim;
 mod stop;
 mod workers;
 pub mod write;

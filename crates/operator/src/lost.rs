@@ -1,7 +1,7 @@
 //! Lets an object go without what it stands for, and leaves a record for `kubectl ballast adopt`.
 
-use ballast_api::k8s::orphan::{self, Orphan, portable};
-use ballast_kubeutil::definition::{self, Definition};
+use ballast_api::k8s::internal::orphan::{self, Orphan, portable};
+use ballast_kubeutil::internal::definition::{self, Definition};
 use k8s_openapi::api::core::v1::{ConfigMap, Namespace};
 use kube::api::ListParams;
 use kube::{Api, ResourceExt as _};

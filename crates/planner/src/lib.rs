@@ -25,8 +25,7 @@ pub mod gate;
 pub mod internal;
 pub mod layout;
 pub mod leader;
-#[doc(hidden)]
-pub mod lineage;
+mod lineage;
 pub mod locality;
 pub mod moves;
 pub mod placement;

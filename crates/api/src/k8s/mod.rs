@@ -18,9 +18,9 @@ pub mod device;
 pub mod disk;
 pub mod frontend;
 pub mod history;
-pub mod labels;
 #[doc(hidden)]
-pub mod orphan;
+pub mod internal;
+pub mod labels;
 pub mod policy;
 pub mod pool;
 pub mod pool_cluster;

@@ -2,11 +2,11 @@
 //! until its last snapshot is gone, and for as long as it can be undeleted.
 
 use ballast_api::k8s::CStorVolume;
-use ballast_api::k8s::orphan::needs_its_volume;
+use ballast_api::k8s::internal::orphan::needs_its_volume;
 use ballast_api::k8s::records::{Origin, SNAPSHOTS_ONLY};
 use ballast_api::k8s::undelete::KEPT;
-use ballast_kubeutil::definition::{self, Definition};
-use ballast_kubeutil::reclaim;
+use ballast_kubeutil::internal::definition::{self, Definition};
+use ballast_kubeutil::internal::reclaim;
 use kube::ResourceExt as _;
 use kube::api::{DeleteParams, Preconditions};
 use tonic::Status;

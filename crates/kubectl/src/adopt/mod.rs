@@ -10,7 +10,7 @@ mod plan;
 mod pools;
 mod volumes;
 
-use ballast_api::k8s::orphan::{self, Orphan};
+use ballast_api::k8s::internal::orphan::{self, Orphan};
 use clap::Args;
 use k8s_openapi::api::core::v1::ConfigMap;
 use kube::Client;

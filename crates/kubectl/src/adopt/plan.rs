@@ -6,7 +6,7 @@ use std::collections::{BTreeSet, HashMap};
 
 use ballast_api::k8s::attachments::{DRIVER, Published};
 use ballast_api::k8s::class::csi::Parameters;
-use ballast_api::k8s::orphan::{Found, Orphan};
+use ballast_api::k8s::internal::orphan::{Found, Orphan};
 use ballast_api::k8s::records::{ADOPT, REQUIRE_ATTACHMENT, Record as _, SNAPSHOTS_ONLY, is_set};
 use ballast_api::k8s::undelete::KEPT;
 use ballast_api::k8s::volume::CStorVolumeSpec;

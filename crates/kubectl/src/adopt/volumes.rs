@@ -1,6 +1,6 @@
 //! Gathers what the cluster still has of each orphaned volume, and creates the rest.
 
-use ballast_api::k8s::orphan::{Found, Orphan, needs_its_volume};
+use ballast_api::k8s::internal::orphan::{Found, Orphan, needs_its_volume};
 use ballast_api::k8s::records::volume_id;
 use ballast_api::k8s::{CStorPool, CStorVolume, labels};
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use ballast_api::k8s::records::{SNAPSHOTS_ONLY, is_set};
 use ballast_api::k8s::undelete::{KEPT, Kept, UNDELETING};
 use ballast_api::k8s::{CStorVolume, labels};
-use ballast_kubeutil::reclaim::KEEPING_ENDED;
+use ballast_kubeutil::internal::reclaim::KEEPING_ENDED;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::api::{DeleteParams, Preconditions};
 use kube::{Api, ResourceExt as _};

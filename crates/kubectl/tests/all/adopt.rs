@@ -5,8 +5,9 @@
 use std::time::Duration;
 
 use ballast_api::k8s::attachments::DRIVER;
+use ballast_api::k8s::internal::orphan;
 use ballast_api::k8s::records::ADOPT;
-use ballast_api::k8s::{BlockDevice, CStorPool, CStorVolume, StoragePoolClaim, labels, orphan};
+use ballast_api::k8s::{BlockDevice, CStorPool, CStorVolume, StoragePoolClaim, labels};
 use ballast_apisim::{ApiSim, Fault};
 use ballast_kubectl::{Adopt, Options};
 use clap::Parser;

@@ -2,7 +2,7 @@
 
 use ballast_api::k8s::CStorVolume;
 use ballast_api::k8s::records::{SNAPSHOTS_ONLY, is_set};
-use ballast_kubeutil::reclaim::BOUND_TO;
+use ballast_kubeutil::internal::reclaim::BOUND_TO;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::ResourceExt as _;
 use serde_json::json;

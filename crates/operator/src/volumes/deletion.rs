@@ -1,12 +1,13 @@
 //! Finalizes a CStorVolume. Its data is deleted only if someone has asked for that, and nothing needs the volume.
 //! Otherwise the object goes alone, and leaves an orphan whose target keeps running.
 
-use ballast_api::k8s::orphan::needs_its_volume;
+use ballast_api::k8s::internal::orphan::needs_its_volume;
 use ballast_api::k8s::records::{SNAPSHOTS_ONLY, is_set};
 use ballast_api::k8s::undelete::KEPT;
 use ballast_api::k8s::{CStorVolume, CStorVolumeReplica, labels};
-use ballast_kubeutil::definition::Definition;
-use ballast_kubeutil::{finalizer, reclaim};
+use ballast_kubeutil::finalizer;
+use ballast_kubeutil::internal::definition::Definition;
+use ballast_kubeutil::internal::reclaim;
 use k8s_openapi::api::apps::v1::Deployment;
 use k8s_openapi::api::core::v1::{ConfigMap, PersistentVolume, PersistentVolumeClaim, Secret, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;

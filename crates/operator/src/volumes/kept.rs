@@ -12,7 +12,7 @@ use ballast_api::control::{PoolStatus, ReplicaStatus};
 use ballast_api::k8s::records::{Origin, Record as _, SNAPSHOTS_ONLY, is_set, volume_id};
 use ballast_api::k8s::undelete::{KEPT, Kept, UNDELETING};
 use ballast_api::k8s::{CStorPool, CStorVolume};
-use ballast_kubeutil::reclaim::KEEPING_ENDED;
+use ballast_kubeutil::internal::reclaim::KEEPING_ENDED;
 use jiff::Timestamp;
 use kube::api::{DeleteParams, Patch, PatchParams, Preconditions};
 use kube::{Api, ResourceExt as _};

@@ -4,7 +4,7 @@ use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
-use ballast_api::k8s::orphan::{Found, Orphan};
+use ballast_api::k8s::internal::orphan::{Found, Orphan};
 use ballast_api::k8s::{CStorPool, CStorVolume, labels};
 use ballast_api::{BlockCount, ReplicaId, VolumeId};
 use ballast_planner::internal::lineage;

@@ -19,4 +19,7 @@ pub mod salvage;
 pub mod space;
 pub mod verdict;
 
-pub use crate::lineage;
+/// The released planner uses these too, so they are defined below it.
+pub mod lineage {
+    pub use crate::lineage::*;
+}

@@ -112,7 +112,7 @@ async fn a_snapshot_outlives_the_definition_of_volume_snapshots() {
 async fn a_restored_copy_of_a_persistent_volume_deletes_nothing() {
     let world = provisioned(Some("Released")).await;
     let bind = |volume: &mut CStorVolume| {
-        volume.annotations_mut().insert(ballast_kubeutil::reclaim::BOUND_TO.into(), "the original".into());
+        volume.annotations_mut().insert(ballast_kubeutil::internal::reclaim::BOUND_TO.into(), "the original".into());
     };
     world.sim.edit(NS, "v", bind).unwrap();
     delete::volume(&world.controller(), "v").await.unwrap();

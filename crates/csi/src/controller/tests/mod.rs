@@ -64,8 +64,9 @@ struct Storage {
 
 impl Storage {
     fn take(&mut self, volume: &[u8], name: &str, id: &[u8], taken_ms: u64) {
-        let new = SnapshotStatus { snapshot: id.to_vec().into(), blocks: 1 << 18, taken_ms, ..Default::default() };
-        let held = self.snapshots.entry((name.to_owned(), volume.to_vec())).or_insert(new);
+        let (snapshot, name) = (id.to_vec().into(), name.to_owned());
+        let new = SnapshotStatus { snapshot, name: name.clone(), blocks: 1 << 18, taken_ms, ..Default::default() };
+        let held = self.snapshots.entry((name, volume.to_vec())).or_insert(new);
         assert_eq!(held.snapshot, id, "a retry used another snapshot id");
     }
 

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use ballast_api::k8s::claim::{BlockDeviceList, StoragePoolClaim, StoragePoolClaimSpec};
 use ballast_api::k8s::device::{BlockDevice, BlockDeviceSpec, BlockDeviceStatus, NodeAttributes};
-use ballast_api::k8s::orphan::Orphan;
+use ballast_api::k8s::internal::orphan::Orphan;
 use ballast_api::k8s::pool::{CStorPool, PoolSpec};
 use ballast_api::k8s::volume::{CStorVolume, CStorVolumeSpec};
 use ballast_api::k8s::{BlockDeviceClaim, CStorVolumeReplica, labels};

@@ -1,0 +1,3 @@
+//! Items that Ballast's other crates share. They carry no compatibility promise.
+
+pub mod orphan;

@@ -1,0 +1,4 @@
+//! Items that Ballast's other crates share. They carry no compatibility promise.
+
+pub mod definition;
+pub mod reclaim;
