@@ -199,6 +199,11 @@ impl Transfer {
         log.compare_exchange(HELD, ENDING, Ordering::SeqCst, Ordering::SeqCst) != Err(RELEASED)
     }
 
+    /// Releases the blocks that an unfinished full rebuild holds for its next round.
+    pub(crate) fn abandon_round(&self) {
+        drop(self.take_round());
+    }
+
     /// The last round of this receiver.
     pub(super) fn take_round(&self) -> Option<Round> {
         self.transfers.rounds.list().remove(&self.to())

@@ -130,7 +130,12 @@ impl Client {
         };
         let result = match rebuild.run().await {
             Err(delta::Error::SecondCopy) => self.send_whole(link, &transfer, vote, snapshot).await,
-            result => result.map_err(Error::from),
+            result => {
+                if result.is_ok() || !is_second_copy {
+                    transfer.abandon_round();
+                }
+                result.map_err(Error::from)
+            }
         };
         match &result {
             Ok(_) => {
