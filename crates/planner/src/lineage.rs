@@ -1,6 +1,6 @@
 //! Tells the volume from its former replicas, which a restored disk or a salvage can bring back to life.
 //!
-//! Such a replica may elect itself again and again, so neither its term nor its log index shows that it is old.
+//! Such a replica may elect itself repeatedly, so neither its term nor its log index shows that it is old.
 //! Raft ids do: they only grow, and an id that has left its group never returns.
 
 use ballast_api::ReplicaId;

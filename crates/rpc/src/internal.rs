@@ -1,6 +1,6 @@
 //! The one client through which Ballast's control planes call pools and targets. It carries no compatibility promise.
 //!
-//! `control.proto` and `attachment.proto` describe the calls. Each has one timeout, whoever makes it, except that a
+//! `control.proto` and `attachment.proto` describe the calls. Each has one timeout for all callers, except that a
 //! caller chooses how soon a process that does not report its status counts as down.
 
 use std::time::Duration;

@@ -27,7 +27,7 @@ use crate::proto::CapacityRange;
 const MAX_LABELS: usize = 64;
 const MAX_ANNOTATION_BYTES: usize = 16 << 10;
 const PAGE: u32 = 500;
-/// The PVC annotations with these prefixes belong to controllers, not to whoever has created the PVC.
+/// The PVC annotations with these prefixes belong to controllers, not to the owner of the PVC.
 const CONTROLLED: [&str; 4] =
     ["pv.kubernetes.io/", "volume.kubernetes.io/", "volume.beta.kubernetes.io/storage-provisioner", "openebs.io/"];
 /// Annotations of a PersistentVolume that would be false for its successor.

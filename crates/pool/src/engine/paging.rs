@@ -28,7 +28,7 @@ pub(crate) fn view_leaf(engine: &Engine, slot: u32, generation: u32, number: u64
     view::leaf(&*engine.meta, (slot, generation), number, memory).inspect_err(note_damage(engine, slot, number))
 }
 
-/// Whoever finds a damaged leaf records it, so that the status shows it.
+/// Every reader records a damaged leaf, so that the status shows it.
 fn note_damage(engine: &Engine, slot: u32, number: u64) -> impl Fn(&PoolError) {
     move |error| {
         if matches!(error, PoolError::BadMetadata { .. }) {
