@@ -192,7 +192,8 @@ impl Planner {
             return Ok(None);
         }
         let Some(last) = repository.last_segment(start).await? else { return Ok(None) };
-        if last.taken_ms <= reached {
+        // A date in the future does not show that the journal is newer than the current step.
+        if last.taken_ms <= reached || is_in_future(last.taken_ms) {
             return Ok(None);
         }
         if let Some(own) = position.filter(|own| own.includes(start)) {

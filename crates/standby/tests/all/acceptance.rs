@@ -258,6 +258,8 @@ async fn a_step_from_the_future_is_reported_and_yields_to_a_later_backup() {
     world.write(7..9).await;
     let later = instant(&world.back_up().await);
     world.wait(&volumes, |status| status.newest_ms == Some(later)).await;
+    // The follower lists the repository several times meanwhile, and must not return to the misdated journal.
+    sleep(Duration::from_secs(1)).await;
     assert_eq!(world.promote(&volumes, None).await, later);
 }
 
