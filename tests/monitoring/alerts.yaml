@@ -463,6 +463,18 @@ tests:
         eval_time: 121m
         exp_samples:
           - {labels: '{volume="a", pvc="data", pvc_namespace="shop", severity="warning"}', value: 1}
+  - name: "BallastVolumeWiped: it fires while the second is kept"
+    interval: 1m
+    input_series:
+      - {series: 'ballast_volume_info{volume="a", pvc="data", pvc_namespace="shop"}', values: '1+0x30'}
+      - {series: 'ballast_volume_info{volume="b", pvc="logs", pvc_namespace="shop"}', values: '1+0x30'}
+      - {series: 'ballast_rewind_wipe_timestamp_seconds{volume="a"}', values: '90+0x30'}
+      - {series: 'ballast_rewind_wipe_timestamp_seconds{volume="b"}', values: '90+0x3'}
+    promql_expr_test:
+      - expr: sum without (alertname, alertstate) (ALERTS{alertname="BallastVolumeWiped", alertstate="firing"})
+        eval_time: 7m
+        exp_samples:
+          - {labels: '{volume="a", pvc="data", pvc_namespace="shop", severity="warning"}', value: 1}
   - name: "BallastHistoryPaused: a short pause is silent"
     interval: 1m
     input_series:

@@ -85,6 +85,14 @@ groups:
         annotations:
           summary: The replica of volume {{ $labels.volume }} (PVC {{ $labels.pvc_namespace }}/{{ $labels.pvc }}) in pool {{ $labels.pool }} has failed.
           runbook_url: docs/runbook.md#a-replica-has-failed
+      - alert: BallastVolumeWiped
+        expr: |
+          (max by (volume) (max_over_time(ballast_rewind_wipe_timestamp_seconds[2m])) > bool 0)
+          * on (volume) group_left (pvc, pvc_namespace) ballast:volume_pvc:info
+        labels: {severity: warning}
+        annotations:
+          summary: Most data of volume {{ $labels.volume }} (PVC {{ $labels.pvc_namespace }}/{{ $labels.pvc }}) was overwritten or discarded within a minute.
+          runbook_url: docs/runbook.md#a-volume-was-wiped
       - alert: BallastHistoryFrozen
         expr: |
           (max by (volume) (max_over_time(ballast_rewind_frozen[2m])) == 1)

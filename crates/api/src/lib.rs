@@ -11,6 +11,8 @@ pub mod findings;
 mod frontend;
 pub mod health;
 mod ids;
+#[doc(hidden)]
+pub mod internal;
 #[cfg(feature = "kubernetes")]
 pub mod k8s;
 mod limits;

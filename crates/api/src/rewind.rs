@@ -54,6 +54,9 @@ pub struct Window {
     pub frozen: bool,
     /// Seconds of the window were deleted early; see [`SHORTENED`].
     pub shortened: bool,
+    /// The second that stays available for three days, because most of the volume's data went right after it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub before_wipe_s: Option<u64>,
 }
 
 impl Window {
@@ -80,6 +83,7 @@ impl Window {
             paused,
             frozen: report.frozen,
             shortened: report.shortened,
+            before_wipe_s: report.before_wipe_s,
             trimmed_bytes: report.trimmed_bytes.clone(),
             ..self
         }

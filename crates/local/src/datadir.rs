@@ -8,6 +8,7 @@
 //! DIR/pools/removed-UUID/      an empty pool being deleted; the next start finishes that
 //! DIR/registry/                sled cache of the pools' contents; may be deleted while stopped
 //! DIR/registry.reserve         space reserved for the registry, in case the disk fills
+//! DIR/stamps/pool-N            a position of that pool's journal, which exposes restored devices
 //! DIR/backups/, DIR/restores/  see `backups`
 //! DIR/run/*.sock               unix sockets of the supervisor, the pools and the target
 //! DIR/log/NAME.log             each child's standard error; NAME.log.1 is the previous part
@@ -141,6 +142,11 @@ impl DataDir {
 
     fn log(&self) -> PathBuf {
         self.root.join("log")
+    }
+
+    /// The directory of the pools' stamps.
+    pub(crate) fn stamps(&self) -> PathBuf {
+        self.root.join("stamps")
     }
 
     /// The registry's directory.

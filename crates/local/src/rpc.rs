@@ -3,7 +3,9 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use ballast_api::control::{AddDevicesRequest, LatencyReport, LatencyRequest, PoolReport, PoolStatus};
+use ballast_api::control::{
+    AddDevicesRequest, LatencyReport, LatencyRequest, PoolReport, PoolStatus, RepairBlocksReply, RepairBlocksRequest,
+};
 use ballast_rpc::Endpoint;
 use ballast_rpc::control::{self, root_cause};
 
@@ -85,6 +87,15 @@ impl Rpc {
     /// Fetches the pool's status, with its clock and the state of its histories.
     pub async fn pool_report(&self) -> Result<PoolReport, RpcError> {
         self.0.pool_report().await
+    }
+
+    /// Lists or repairs the lost blocks that a snapshot shows. `None` if the pool does not have that snapshot.
+    #[doc(hidden)]
+    pub async fn repair_blocks(&self, request: RepairBlocksRequest) -> Result<Option<RepairBlocksReply>, RpcError> {
+        match self.0.repair_blocks(request).await {
+            Err(error) if error.is(tonic::Code::NotFound) => Ok(None),
+            result => result.map(Some),
+        }
     }
 
     /// Adds devices to a running pool.

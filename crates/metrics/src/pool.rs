@@ -53,6 +53,7 @@ fn rewind(samples: &mut Samples, pool: &str, leader: &ReplicaStatus, report: &Po
         .set("ballast_rewind_used_bytes", "Space that only history holds in each pool.", window.used_bytes)
         .set("ballast_rewind_paused", "1 if no history is being recorded.", is_paused)
         .set("ballast_rewind_shortened", "1 if seconds of the window were deleted early.", history.shortened)
+        .set("ballast_rewind_wipe_timestamp_seconds", "The second that is kept before a wipe.", history.before_wipe_s)
         .set("ballast_rewind_frozen", "1 if the history is frozen.", history.frozen);
 }
 

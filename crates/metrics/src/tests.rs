@@ -334,6 +334,7 @@ fn rewind_text() -> String {
     let (mut report, mut history) = (PoolReport::default(), HistoryReport::default());
     history.frozen = true;
     history.shortened = true;
+    history.before_wipe_s = Some(90);
     history.set_gap(RecordingGap::Clock);
     report.status = Some(PoolStatus { replicas: vec![leader], ..PoolStatus::default() });
     report.clock_offset_ms = Some(-2500);

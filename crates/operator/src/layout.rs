@@ -268,6 +268,12 @@ impl<'a> Builder<'a> {
         entry.leader = self.statuses_of(volume).iter().find(|(_, replica)| replica.is_leader()).map(|(pool, _)| *pool);
         let copies = self.statuses_of(volume).iter().map(|(_, replica)| space::copy_bytes(replica));
         entry.data_bytes = copies.max().unwrap_or(0);
+        if let Some((_, clone)) = self.statuses_of(volume).iter().find(|(_, it)| it.is_leader() && it.origin.is_some())
+        {
+            let pools =
+                self.observed.iter().enumerate().filter_map(|(at, (_, seen))| Some((at, &seen.as_ref()?.status)));
+            entry.shared_bytes = pools.map(|(at, pool)| (at, space::shared_bytes(clone, pool))).collect();
+        }
         let histories = self.statuses_of(volume).iter().map(|(_, replica)| history_bytes(replica));
         entry.history_bytes = histories.max().unwrap_or(0);
         entry
@@ -284,7 +290,12 @@ impl<'a> Builder<'a> {
             let pool = &mut self.pools[index];
             let is_missing = held(index).is_none() && pool.availability != Availability::Unreachable;
             if reserved.contains(&index) || is_missing || held(index).is_some_and(is_learner) {
-                space::add_rebuild(pool, entry.data_bytes, held(index));
+                let is_sharing = held(index).is_some_and(|replica| replica.origin.is_some());
+                space::add_rebuild(
+                    pool,
+                    if is_sharing { entry.data_bytes } else { entry.bytes_in(index) },
+                    held(index),
+                );
                 pool.busy |= !statuses.is_empty();
             }
         }

@@ -198,6 +198,7 @@ async fn run_controllers(
     tokio::select! {
         _ = futures_util::future::join4(clusters, claims, pools, volumes) => {}
         () = rebalance::run(&context) => {}
+        () = pools::stamps::run(&context) => {}
         () = volumes::description::run(&context) => {}
         () = volumes::orphans::run(&context) => {}
         () = volumes::history::run(&context) => {}

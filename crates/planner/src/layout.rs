@@ -100,6 +100,9 @@ pub struct Volume {
     pub data_bytes: u64,
     /// The part of that which is rewind history. It yields if no pool has space for all, but not for rebalancing.
     pub history_bytes: u64,
+    /// The pools in which a new replica would share this many of those bytes with the volume's origin.
+    #[doc(hidden)]
+    pub shared_bytes: BTreeMap<usize, u64>,
     /// The pools of the data replicas that stay.
     pub replicas: Vec<usize>,
     /// The pools of the data replicas that are lost or leaving.
@@ -120,6 +123,14 @@ pub struct Volume {
     pub leader: Option<usize>,
     /// The pool of its witness, which is also in [`Self::excluded`].
     pub witness: Option<usize>,
+}
+
+impl Volume {
+    /// The space that a new replica would take in this pool.
+    #[doc(hidden)]
+    pub fn bytes_in(&self, pool: usize) -> u64 {
+        self.data_bytes.saturating_sub(self.shared_bytes.get(&pool).copied().unwrap_or(0))
+    }
 }
 
 /// [`Volume::history_bytes`], from the status of the volume's leader.
@@ -413,7 +424,7 @@ impl Layout {
             (_, Purpose::Witness) => None,
             (_, Purpose::Data) => self
                 .broken_rule(volume, index, replaced)
-                .or((pool.writable_bytes <= wanted.data_bytes.saturating_sub(wanted.history_bytes))
+                .or((pool.writable_bytes <= wanted.bytes_in(index).saturating_sub(wanted.history_bytes))
                     .then_some(Obstacle::Full))
                 .or((!self.can_provision(index, wanted.size_bytes)).then_some(Obstacle::OverProvisioned)),
         }

@@ -64,6 +64,13 @@ pub use handle::{
     Admission, BlockScan, ChangePage, ChangedRange, DeferredAppend, Exporter, Fragmentation, Installer, MapDigest,
     Pool, Replica, Scanned, SnapshotReadError, SnapshotReader, SnapshotView, rebuild,
 };
+/// For Ballast's other crates. It carries no compatibility promise.
+#[doc(hidden)]
+pub mod internal {
+    pub use crate::handle::Opener;
+    #[cfg(feature = "sim")]
+    pub use crate::handle::{BlockKind, StoredBlock};
+}
 pub use invariant::Invariant;
 #[cfg(feature = "sim")]
 pub use planted::PoolBug;

@@ -84,6 +84,7 @@ calls! {
     set_rewind_window(wire::RewindWindowRequest): Pool, pool, set_rewind_window, CHANGE;
     freeze_history(wire::FreezeHistoryRequest): Pool, pool, freeze_history, CHANGE;
     rewind_timeline(VolumeRef) -> wire::Timeline: Pool, pool, rewind_timeline, CHANGE;
+    repair_blocks(wire::RepairBlocksRequest) -> wire::RepairBlocksReply: Pool, pool, repair_blocks, CHANGE;
     set_description(wire::SetDescriptionRequest): Pool, pool, set_description, CHANGE;
     description(VolumeRef) -> wire::Description: Pool, pool, get_description, STATUS;
     add_devices(wire::AddDevicesRequest): Pool, pool, add_devices, GROWTH;

@@ -3,6 +3,7 @@
 //! A scan reports a zone's data run by run, so the zone's parts are collected and sorted first. A backup
 //! without increments is still read with one request per span.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -36,6 +37,8 @@ pub struct Reader {
     /// The position and content of the visit's latest frame.
     frame: Option<(usize, Bytes)>,
     digest: Digest,
+    /// See [`Reader::only`].
+    wanted: Option<BTreeSet<u64>>,
 }
 
 impl Repository {
@@ -55,11 +58,19 @@ impl Repository {
             visit: None,
             frame: None,
             digest: Digest::default(),
+            wanted: None,
         })
     }
 }
 
 impl Reader {
+    /// Downloads only the data around these offsets. Each frame is still checked, but the backup's digest is not.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn only(self, offsets: BTreeSet<u64>) -> Self {
+        Self { wanted: Some(offsets), ..self }
+    }
+
     /// The next offset and up to 1 MiB of data there. What lies between is zeroes. `None` follows the last
     /// data only if all of it matches [`BackupInfo::digest`]. Do not call it again after an error.
     pub async fn next(&mut self) -> Result<Option<(u64, Bytes)>> {
@@ -79,7 +90,8 @@ impl Reader {
             }
             (self.visit, self.frame) = (self.visits.try_next().await?, None);
             if self.visit.is_none() && !self.load_zone().await? {
-                return match self.backup.digest().is_none_or(|digest| digest == self.digest.clone().finish()) {
+                let expected = self.backup.digest().filter(|_| self.wanted.is_none());
+                return match expected.is_none_or(|digest| digest == self.digest.clone().finish()) {
                     true => Ok(None),
                     false => Err(Error::corrupt(&layout::manifest(&self.backup.name), "the data fails its digest")),
                 };
@@ -102,6 +114,9 @@ impl Reader {
                     parts.extend(frame.parts.iter().map(|part| (span.clone(), position, *part)));
                 }
             }
+        }
+        if let Some(wanted) = &self.wanted {
+            parts.retain(|(span, _, part)| wanted.range(part.extent.range(span.zone)).next().is_some());
         }
         parts.sort_unstable_by_key(|(.., part)| part.extent.start);
         let visits: Vec<Visit> = parts

@@ -28,6 +28,8 @@ pub(crate) enum BackupCommand {
     Verify(VerifyArgs),
     /// Restore a backup to a new volume or a raw image
     Restore(RestoreArgs),
+    /// Repair a volume's lost blocks from its backups, while it is in use
+    Repair(RepairArgs),
     /// Delete backups; the others stay restorable
     Delete(LocalDeleteArgs),
     /// Upload changes every few seconds until interrupted, for a standby at another site
@@ -84,6 +86,16 @@ pub(crate) struct RestoreArgs {
     /// Output format
     #[arg(long, short, value_enum, default_value = "table")]
     pub(crate) output: Format,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct RepairArgs {
+    /// Volume name
+    pub(crate) volume: VolumeName,
+    #[command(flatten)]
+    pub(crate) repository: RepositoryArgs,
+    #[command(flatten)]
+    pub(crate) dir: DataDirArg,
 }
 
 #[derive(Debug, Args)]

@@ -33,7 +33,7 @@ pub(crate) enum PoolCommand {
     /// Export a volume from a stopped pool to a raw image without modifying the pool
     Export(PoolExportArgs),
     /// Serve one pool until SIGTERM (started by `ballast up` or the operator)
-    Serve(PoolServeArgs),
+    Serve(Box<PoolServeArgs>),
 }
 
 /// Selects a pool by its endpoint.
@@ -233,6 +233,9 @@ pub(crate) struct PoolServeArgs {
     /// {"peers": [{"pool": UUID, "endpoint": "host:port"}]}
     #[arg(long, value_name = "FILE")]
     pub(crate) peers: Option<PathBuf>,
+    /// Directory in which the control plane stores each pool's journal position, so that restored disks are noticed
+    #[arg(long, env = ballast_api::internal::STAMPS_VARIABLE, value_name = "DIR", hide = true)]
+    pub(crate) stamps: Option<PathBuf>,
     /// Replicate over this subnet with peers that do so too, and fall back to their listed endpoints. --listen must
     /// cover all addresses
     #[arg(long, env = "BALLAST_STORAGE_NETWORK", value_name = "CIDR")]

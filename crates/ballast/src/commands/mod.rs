@@ -72,7 +72,7 @@ pub(crate) fn run(cli: Cli) -> anyhow::Result<()> {
         Command::Pool(PoolCommand::Export(args)) => small_runtime(pool_export::run(args)),
         Command::Pool(PoolCommand::Create(args)) => pool_create::run(&args),
         Command::Pool(PoolCommand::Inspect(args)) => pool_inspect::run(&args),
-        Command::Pool(PoolCommand::Serve(args)) => big_runtime(args.runtime, pool_serve::run(args)),
+        Command::Pool(PoolCommand::Serve(args)) => big_runtime(args.runtime, pool_serve::run(*args)),
         Command::Volume(VolumeCommand::Create(args)) => small_runtime(volume::create(args)),
         Command::Volume(VolumeCommand::Import(args)) => backup::runtime()?.block_on(backup::import(args)),
         Command::Volume(VolumeCommand::Export(args)) => backup::export(args),

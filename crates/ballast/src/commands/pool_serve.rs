@@ -1,12 +1,15 @@
 //! `ballast pool serve`: one pool, its replicas, and their gRPC services.
 
+use std::io::Read as _;
 use std::net::SocketAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Weak;
 use std::time::{Duration, Instant};
 
+use ballast_api::internal::StoredStamp;
 use ballast_local::datadir::{DataDirError, devices_in};
-use ballast_pool::{DeviceConfig, OpenOptions, Pool, PoolConfig, PoolError, label_of};
+use ballast_pool::internal::Opener;
+use ballast_pool::{DeviceConfig, OpenOptions, Pool, PoolConfig, PoolError, Stamp, label_of};
 use ballast_replica::members::Members;
 use ballast_replica::{ServeOptions, serve_with};
 use ballast_rpc::{Endpoint, Subnet};
@@ -25,12 +28,6 @@ pub(super) async fn run(args: PoolServeArgs) -> anyhow::Result<()> {
         (None, _) => None,
     };
     let export = super::exporter::pool(args.metrics, &args.name);
-    let started = Box::new(move |members: Weak<Members>| {
-        if let (Some((subnet, port)), Some(members)) = (storage, members.upgrade()) {
-            members.directory().use_storage_network(subnet, move || subnet.local_address(port));
-        }
-        export(members);
-    });
     let cache = args.cache.unwrap_or_else(memory::default_cache);
     let options = OpenOptions {
         name: args.name.clone(),
@@ -47,6 +44,15 @@ pub(super) async fn run(args: PoolServeArgs) -> anyhow::Result<()> {
     // Recovery reads the journal with blocking I/O.
     let (leaving, wanted) = (args.leaving.clone(), config.clone());
     let pool = tokio::task::spawn_blocking(move || open(&config, args.create, &args.leaving, &options)).await??;
+    let stamp = args.stamps.as_ref().map(|directory| directory.join(&args.name));
+    let was_restored = was_restored(&pool, stamp.as_deref()).await?;
+    let started = Box::new(move |members: Weak<Members>| {
+        if let (Some((subnet, port)), Some(members)) = (storage, members.upgrade()) {
+            members.directory().use_storage_network(subnet, move || subnet.local_address(port));
+        }
+        members.upgrade().filter(|_| was_restored).into_iter().for_each(|members| members.note_reversion());
+        export(members);
+    });
     if !args.tuning.page_cache {
         match pool.read_directly() {
             Ok(task) => drop(tokio::spawn(task)),
@@ -69,6 +75,23 @@ pub(super) async fn run(args: PoolServeArgs) -> anyhow::Result<()> {
     });
     serve_with(ServeOptions { pool, name: args.name, listen, peers, shutdown }, started).await?;
     Ok(())
+}
+
+/// Compares the pool with the stamp that its control plane has stored in `file`. This comes before any replica votes,
+/// so it works while no other pool and no target can tell the pool what it has lost.
+async fn was_restored(pool: &Pool, file: Option<&Path>) -> Result<bool, PoolError> {
+    const MAX_BYTES: u64 = 256;
+    let mut text = String::new();
+    let read = file.map(|file| std::fs::File::open(file)?.take(MAX_BYTES).read_to_string(&mut text));
+    let stored = read.and_then(|read| StoredStamp::parse(&text).filter(|_| read.is_ok()));
+    let Some(stored) = stored.filter(|stored| stored.pool == pool.id()) else { return Ok(false) };
+    let was_restored = pool.check_stored_stamp(Stamp::new(stored.opening, stored.batch)).await?;
+    if was_restored {
+        tracing::error!(
+            "this pool has lost writes that it had acknowledged: its disks were restored from an older copy"
+        );
+    }
+    Ok(was_restored)
 }
 
 /// One socket serves both networks, and the address on the storage network may change.
@@ -121,8 +144,8 @@ fn open(config: &PoolConfig, create: bool, leaving: &[PathBuf], options: &OpenOp
     let deadline = Instant::now() + LOCK_TIMEOUT;
     loop {
         let opened = match create {
-            true => Pool::open_replacing(config, leaving, options.clone()),
-            false => Pool::open(&paths, options.clone()),
+            true => Opener::WITH_PEERS.open_replacing(config, leaving, options.clone()),
+            false => Opener::WITH_PEERS.open(&paths, options.clone()),
         };
         match opened {
             Err(PoolError::Locked { .. }) if Instant::now() < deadline => std::thread::sleep(Duration::from_millis(50)),

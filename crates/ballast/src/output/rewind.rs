@@ -99,6 +99,7 @@ pub(super) fn notes(rewind: &RewindReport, volume: &str, volume_bytes: u64) -> V
     if rewind.shortened {
         notes.push(ballast_api::rewind::SHORTENED.to_owned());
     }
+    notes.extend(rewind.before_wipe_s.map(|second| ballast_api::internal::describe_wipe(&time::format(second))));
     if rewind.frozen {
         notes.push(format!("history is frozen until you run `ballast volume rewind {volume} --release`"));
     }

@@ -9,7 +9,7 @@ use ballast_api::control::{self, AddLearnerRequest, ChangeVotersRequest, CreateR
 
 use super::error::{RepairError, VolumeError};
 use super::model::{MAX_REPLICAS, Volume};
-use super::repair_plan::{Change, Decision, Observed};
+use super::repair_plan::{Change, Decision, Observed, origin_of};
 use super::{Cluster, ClusterError, Location, Node};
 use crate::names::VolumeName;
 use crate::report::RepairProgress;
@@ -53,15 +53,26 @@ pub(super) async fn repair_loop(cluster: Arc<Cluster>) {
 }
 
 impl Cluster {
-    /// Marks the replicas whose pools do not respond for replacement.
+    /// Marks the replicas whose pools do not respond for replacement. A clone's origins lose their replicas in those
+    /// pools too, so that its new replica can share their blocks.
     pub(crate) async fn repair_volume(&self, name: &VolumeName) -> Result<(), VolumeError> {
         self.await_startup().await;
         let _change = self.changes.lock().await;
-        let mut volume = self.ready_volume(name)?;
-        let scans = self.scan().await;
-        let unavailable = volume.members.iter().filter(|member| scans.iter().all(|(scan, _)| scan.pool != member.pool));
-        volume.repair.abandoned = unavailable.map(|member| member.replica).collect();
-        Ok(self.save(volume).await?)
+        let volume = self.ready_volume(name)?;
+        let (scans, table) = (self.scan().await, self.table());
+        let mut gone = Vec::from_iter(volume.members.iter().map(|member| member.pool));
+        gone.retain(|pool| scans.iter().all(|(scan, _)| scan.pool != *pool));
+        let origin = |clone: &Volume| origin_of(Observed::new(clone, &scans)?.leader, &table).cloned();
+        for mut volume in Vec::from_iter(std::iter::successors(Some(volume), origin)) {
+            let lost = volume.members.iter().filter(|member| gone.contains(&member.pool));
+            let lost = Vec::from_iter(lost.map(|member| member.replica));
+            if volume.name == *name {
+                volume.repair.abandoned.clear();
+            }
+            volume.repair.abandoned.extend(lost);
+            self.save(volume).await?;
+        }
+        Ok(())
     }
 
     /// Sets the replica count of a volume.

@@ -54,6 +54,12 @@ pub(super) fn recorded(member: &Member, table: &Table, state: State) -> Replica 
     }
 }
 
+/// The volume whose blocks a replica shares, unless that was deleted.
+pub(super) fn origin_of<'a>(replica: &ReplicaStatus, table: &'a Table) -> Option<&'a Volume> {
+    let origin = replica.origin.as_ref()?;
+    table.served().find(|volume| volume.id.to_bytes() == origin.volume)
+}
+
 /// A volume whose leader has a quorum.
 pub(super) struct Observed<'a> {
     /// The volume's record, with the members that the leader reports.
@@ -114,6 +120,9 @@ impl<'a> Observed<'a> {
         let mut pools = FreePools { observed: self, table, threshold_percent };
         let action = goal.resolve(&view, goal.plan(&view).step, &mut pools);
         match action {
+            Action::Add(Role::Data, _) | Action::NoFreePool if self.awaits_origin(table, threshold_percent) => {
+                Decision::Report(RepairProgress::Working(space::AWAITS_ORIGIN.to_owned()))
+            }
             Action::Add(role, pool) => {
                 Decision::Apply(Change::Add(Member { replica: role.replica_id(self.unused_id().0), pool }))
             }
@@ -122,6 +131,19 @@ impl<'a> Observed<'a> {
             Action::NoFreePool => Decision::Report(RepairProgress::Blocked(self.why_no_pool(table))),
             _ => Decision::Report(self.progress(table)),
         }
+    }
+
+    /// Whether this is a clone whose origin is getting a new replica, or is about to.
+    fn awaits_origin(&self, table: &Table, threshold_percent: u64) -> bool {
+        let Some(origin) = origin_of(self.leader, table).and_then(|origin| Observed::new(origin, self.scans)) else {
+            return false;
+        };
+        let is_next = |decision| match decision {
+            Decision::Apply(Change::Add(member)) => !member.replica.is_witness(),
+            Decision::Report(RepairProgress::Working(_)) => origin.awaits_origin(table, threshold_percent),
+            _ => false,
+        };
+        space::is_origin_arriving(origin.leader) || is_next(origin.decide(table, threshold_percent))
     }
 
     /// The recorded move, and its state.
@@ -220,10 +242,13 @@ impl FreePools<'_> {
             let learners = leader.members.iter().filter(|one| !one.voter && !ReplicaId(one.replica).is_witness());
             if learners.clone().any(|learner| learner.pool == status.pool) {
                 let arrived = status.replicas.iter().find(|replica| replica.volume == leader.volume);
-                space::add_rebuild(&mut pool, space::copy_bytes(leader), arrived);
+                let shared =
+                    arrived.filter(|it| it.origin.is_none()).map_or(0, |_| space::shared_bytes(leader, status));
+                space::add_rebuild(&mut pool, space::copy_bytes(leader) - shared, arrived);
             }
         }
-        pool.writable_bytes > space::essential_bytes(self.observed.leader)
+        let leader = self.observed.leader;
+        pool.writable_bytes > space::essential_bytes(leader).saturating_sub(space::shared_bytes(leader, status))
     }
 }
 
@@ -242,7 +267,9 @@ impl Pools for FreePools<'_> {
             Role::Witness => pool.protocol >= protocol::WITNESS,
         };
         let free = scans.iter().filter(|(scan, status)| !is_taken(scan.pool) && suits(status));
-        Candidates::new(free).place(1).ok()?.first().map(|member| member.pool)
+        let shares = |pool: &PoolStatus| role == Role::Data && space::shared_bytes(self.observed.leader, pool) > 0;
+        let beside_origin = Candidates::new(free.clone().filter(|(_, status)| shares(status))).place(1);
+        beside_origin.or_else(|_| Candidates::new(free).place(1)).ok()?.first().map(|member| member.pool)
     }
 
     fn could_hold_data(&self, witness: &Replica) -> bool {

@@ -29,6 +29,7 @@ pub(crate) fn spawn_tasks(cluster: &Arc<Cluster>) -> JoinSet<()> {
     tasks.spawn(retry_loop(Arc::clone(cluster)));
     tasks.spawn(super::group::sweep_loop(Arc::clone(cluster)));
     tasks.spawn(super::repair::repair_loop(Arc::clone(cluster)));
+    tasks.spawn(super::stamps::stamp_loop(Arc::clone(cluster)));
     tasks
 }
 

@@ -33,6 +33,9 @@ pub struct RewindReport {
     pub frozen: bool,
     /// Seconds of the window were deleted early, for the budget or for space.
     pub shortened: bool,
+    /// The second that stays available for three days, because most of the volume's data went right after it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub before_wipe_s: Option<u64>,
 }
 
 impl RewindReport {
@@ -47,6 +50,7 @@ impl RewindReport {
             paused,
             frozen: history.frozen,
             shortened: history.shortened,
+            before_wipe_s: history.before_wipe_s,
             trimmed_bytes: history.trimmed_bytes.clone(),
             ..self
         }

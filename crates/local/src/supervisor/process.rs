@@ -144,6 +144,7 @@ impl Monitor {
             .args(&self.spec.args)
             .env(SUPERVISOR_PID, std::process::id().to_string())
             .env(ARENAS.0, ARENAS.1)
+            .env(ballast_api::internal::STAMPS_VARIABLE, self.dir.stamps())
             .stdin(Stdio::null())
             .stdout(Stdio::null())
             .stderr(log)

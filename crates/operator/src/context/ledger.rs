@@ -48,6 +48,8 @@ pub(crate) struct Ledger {
     pub(crate) reservations: HashMap<String, Reservation>,
     pub(crate) histories: HashMap<String, (History, Stay)>,
     pub(crate) violations: HashMap<String, Violation>,
+    /// Since when each clone has waited for the repair of its origin to begin.
+    pub(crate) awaiting_origin: HashMap<String, Instant>,
     /// Since when each pool has been fit for rebalancing, by the name of the pool.
     pub(crate) pools_fit_since: HashMap<String, Instant>,
 }
@@ -65,5 +67,6 @@ impl Ledger {
         self.reservations.remove(volume);
         self.histories.remove(volume);
         self.violations.remove(volume);
+        self.awaiting_origin.remove(volume);
     }
 }

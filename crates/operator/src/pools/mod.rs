@@ -18,5 +18,6 @@ mod outage;
 pub(crate) mod pool;
 mod replicas;
 pub mod select;
+pub(crate) mod stamps;
 pub mod status;
 mod storage_network;

@@ -1,6 +1,7 @@
 //! Builds the Kubernetes objects of a pool: CStorPool, BlockDeviceClaims, Service and Deployment.
 //! No I/O.
 
+use ballast_api::internal::STAMPS_VARIABLE;
 use ballast_api::k8s::config::{Config, PoolSettings, typed};
 use ballast_api::k8s::device::BlockDeviceClaimSpec;
 use ballast_api::k8s::pool::{CStorPoolSpec, PoolDevice};
@@ -19,6 +20,7 @@ use kube::ResourceExt as _;
 use super::layout::Layout;
 use super::mirrors;
 use super::select::Pick;
+use super::stamps::STAMPS;
 use crate::objects::{
     container_port, env, grpc_probe, metadata, owned_by, owner_reference, service_port, text_map, unprivileged,
     with_requests,
@@ -30,6 +32,7 @@ pub const PEERS: &str = "ballast-peers";
 /// The key in [`PEERS`], which is also the name of the mounted file.
 pub const PEERS_FILE: &str = "peers.json";
 const PEERS_DIR: &str = "/etc/ballast/peers";
+const STAMPS_DIR: &str = "/etc/ballast/stamps";
 const GRPC_PORT_NAME: &str = "pool-grpc";
 /// The setting that carries the priorityClassName of a CStorPoolCluster.
 pub(crate) const PRIORITY_CLASS: &str = "PoolPriorityClassName";
@@ -275,10 +278,10 @@ fn deployment_with_ports(
     let data =
         if sparse { host_path("sparse", sparse_dir, "Directory") } else { host_path("dev", "/dev", "Directory") };
     let data_mount = if sparse { mount("sparse", sparse_dir, false) } else { mount("dev", "/dev", false) };
-    let peers = Volume {
-        name: String::from("peers"),
+    let config_map = |name: &str, source: &str| Volume {
+        name: name.to_owned(),
         config_map: Some(ConfigMapVolumeSource {
-            name: PEERS.to_owned(),
+            name: source.to_owned(),
             optional: Some(true),
             ..ConfigMapVolumeSource::default()
         }),
@@ -303,6 +306,7 @@ fn deployment_with_ports(
             env("MALLOC_ARENA_MAX", "2"),
             // An environment variable, because an older image would reject an unknown flag.
             env("BALLAST_METRICS", &format!("[::]:{metrics_port}")),
+            env(STAMPS_VARIABLE, STAMPS_DIR),
         ]),
         ports: Some(vec![container_port(GRPC_PORT_NAME, port), container_port("exporter", metrics_port)]),
         resources: Some(with_requests(settings.resources.as_ref(), REQUESTS)),
@@ -310,7 +314,7 @@ fn deployment_with_ports(
         liveness_probe: Some(grpc_probe(port, "", 10, 6)),
         readiness_probe: Some(grpc_probe(port, "", 5, 3)),
         security_context: Some(security),
-        volume_mounts: Some(vec![data_mount, mount("peers", PEERS_DIR, true)]),
+        volume_mounts: Some(vec![data_mount, mount("peers", PEERS_DIR, true), mount("stamps", STAMPS_DIR, true)]),
         ..Container::default()
     };
     // Node affinity instead of nodeName: a cordoned node keeps its running pool, and the pod stays
@@ -338,7 +342,7 @@ fn deployment_with_ports(
         service_account_name: options.service_account.clone(),
         termination_grace_period_seconds: Some(30),
         tolerations: Some(settings.tolerations.clone()).filter(|list| !list.is_empty()),
-        volumes: Some(vec![data, peers]),
+        volumes: Some(vec![data, config_map("peers", PEERS), config_map("stamps", STAMPS)]),
         ..PodSpec::default()
     };
     let mut pod_labels = text_map(base_labels.each_ref().map(|(key, value)| (*key, value.as_str())));

@@ -17,6 +17,10 @@ use serde_json::json;
 
 use super::capacity::wanted_blocks;
 use super::form::allocate_ids;
+use ballast_api::VolumeId;
+use ballast_planner::internal::space;
+use tokio::time::Instant;
+
 use super::pool_calls::{endpoint_of, ensure_peers_known, leader, refresh_pool};
 use super::removal::delete_replica;
 use super::{objects, placement};
@@ -25,6 +29,9 @@ use crate::context::Context;
 use crate::error::Error;
 use crate::ids::{pool_of, volume_id};
 use crate::pending_deletion::pending_deletions;
+
+/// How long a clone waits for the repair of its origin to begin.
+const ORIGIN_WAIT: std::time::Duration = std::time::Duration::from_secs(15);
 
 pub(super) type Action = membership::Action<(CStorPool, PoolId)>;
 
@@ -57,6 +64,10 @@ impl Pools for FreePools<'_> {
         if role == Role::Witness {
             return placement::choose_witness(&placement::founding(volume, replicas), context);
         }
+        if awaits_origin(volume, view, context) {
+            self.shortage = Some(space::AWAITS_ORIGIN.to_owned());
+            return None;
+        }
         let subject = placement::observed(volume, replicas, view, context);
         let chosen = placement::choose(&subject, 1, Purpose::Data, |_| true, context);
         chosen.map_err(|shortage| self.shortage = Some(placement::explain(&shortage))).ok()?.pop()
@@ -70,6 +81,24 @@ impl Pools for FreePools<'_> {
     fn can_readmit(&self, replica: u64) -> bool {
         dropped_replica(self.volume, replica, self.context).is_some()
     }
+}
+
+/// Whether this is a clone whose origin is getting a new replica, or may be about to.
+fn awaits_origin(volume: &CStorVolume, view: &View, context: &Context) -> bool {
+    let leader_of = |id| context.observations.replicas(id).into_iter().map(|(_, it)| it).find(|it| it.is_leader());
+    let own = view.group.as_ref().zip(volume_id(volume).ok());
+    let own = own.and_then(|(group, id)| context.observations.replica(&group.pool, id));
+    let origin = own.and_then(|own| leader_of(VolumeId::from_slice(&own.origin?.volume).ok()?));
+    let Some(origin) = origin else { return false };
+    // Both have lost a replica with the same pool, and are reconciled in any order.
+    let lacks_replica = origin.members.iter().any(|member| member.voter && member.in_contact == Some(false));
+    let mut ledger = context.ledger();
+    if !lacks_replica {
+        ledger.awaiting_origin.remove(&volume.name_any());
+    }
+    space::is_origin_arriving(&origin)
+        || (lacks_replica
+            && ledger.awaiting_origin.entry(volume.name_any()).or_insert_with(Instant::now).elapsed() < ORIGIN_WAIT)
 }
 
 pub(super) async fn execute(

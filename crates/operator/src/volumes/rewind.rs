@@ -1,6 +1,7 @@
 //! Applies a volume's rewind settings, and publishes the window that remains.
 
 use ballast_api::control::{FreezeHistoryRequest, RewindWindowRequest};
+use ballast_api::internal::describe_wipe;
 use ballast_api::k8s::config::{Config, ConfigError};
 use ballast_api::k8s::records::{SNAPSHOTS_ONLY, is_set};
 use ballast_api::k8s::undelete::KEPT;
@@ -8,6 +9,7 @@ use ballast_api::k8s::{CStorVolume, labels};
 use ballast_api::rewind::{SHORTENED, STATUS_ANNOTATION, Window};
 use ballast_planner::view::View;
 use futures_util::FutureExt as _;
+use jiff::Timestamp;
 use kube::{Api, ResourceExt as _};
 use serde_json::json;
 
@@ -52,7 +54,8 @@ fn wanted(volume: &CStorVolume) -> Result<(u32, u64), ConfigError> {
 
 fn is_outdated(old: &Window, new: &Window) -> bool {
     let shape = |window: &Window| {
-        (window.window_s, window.frozen, window.shortened, window.paused.clone(), window.available.len())
+        let notes = (window.shortened, window.before_wipe_s, window.paused.clone());
+        (window.window_s, window.frozen, notes, window.available.len())
     };
     let is_busy = old.used_bytes != new.used_bytes || new.written_bytes.iter().rev().take(2).any(|bytes| *bytes > 0);
     shape(old) != shape(new) || old.now_s.abs_diff(new.now_s) >= if is_busy { BUSY_REFRESH } else { REFRESH }
@@ -105,6 +108,12 @@ pub(super) async fn reconcile(
         let text = window.as_ref().map(|window| json!(window).to_string());
         api::merge(volumes, &volume.name_any(), &json!({ "metadata": { "annotations": { STATUS_ANNOTATION: text } } }))
             .await?;
+    }
+    let wipe = window.as_ref().and_then(|window| window.before_wipe_s);
+    let wipe_note = wipe.and_then(|second| Timestamp::from_second(second.try_into().ok()?).ok());
+    let wipe_note = wipe_note.map(|time| describe_wipe(&time.to_string()));
+    if let Some(note) = wipe_note.as_ref().filter(|_| wipe != old.as_ref().and_then(|old| old.before_wipe_s)) {
+        context.publish_event(volume, true, "Wiped", note).await;
     }
     let is_frozen = match history {
         Some(history) => apply_freeze(volume, &pool_calls::leader(view, context)?.0, history.frozen, context).await?,

@@ -122,7 +122,9 @@ fn digest(replica: &ReplicaStatus, report: &PoolReport) -> u64 {
     if let Some(rewind) = &replica.rewind {
         (rewind.window_s, rewind.budget_bytes, rewind.paused, rewind.available.len()).hash(&mut hasher);
         let history = report.histories.iter().find(|history| history.volume == replica.volume);
-        history.map(|history| (history.frozen, history.gap, history.shortened)).hash(&mut hasher);
+        history
+            .map(|history| (history.frozen, history.gap, history.shortened, history.before_wipe_s))
+            .hash(&mut hasher);
     }
     hasher.finish()
 }

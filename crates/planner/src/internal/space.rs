@@ -1,7 +1,8 @@
 //! How much a pool can take, and how much a replica needs.
 
-use ballast_api::Cause;
 use ballast_api::control::{PoolStatus, ReplicaStatus};
+use ballast_api::health::ReplicaHealth;
+use ballast_api::{Cause, ReplicaId, ReplicaRole};
 
 use crate::layout::{Availability, Pool, history_bytes};
 
@@ -20,7 +21,7 @@ pub fn describe(status: &PoolStatus, threshold_percent: u64) -> Pool {
     }
 }
 
-/// The space of a new copy of this replica. A rebuilt clone shares no blocks with its origin.
+/// The space of a new copy of this replica, in a pool that lacks its origin.
 pub fn copy_bytes(replica: &ReplicaStatus) -> u64 {
     replica.allocated_bytes.saturating_add(replica.shared_bytes)
 }
@@ -30,15 +31,42 @@ pub fn essential_bytes(leader: &ReplicaStatus) -> u64 {
     copy_bytes(leader).saturating_sub(history_bytes(leader))
 }
 
+/// The part of [`copy_bytes`] that a new replica of this leader's volume would share with its origin in `pool`.
+pub fn shared_bytes(leader: &ReplicaStatus, pool: &PoolStatus) -> u64 {
+    let Some(origin) = &leader.origin else { return 0 };
+    // A status may list only a volume's newest snapshot, so a voter is taken to have them all.
+    let has_origin = |replica: &ReplicaStatus| {
+        let is_voter = matches!(replica.role(), ReplicaRole::Leader | ReplicaRole::Follower | ReplicaRole::Candidate);
+        let is_origin = replica.volume == origin.volume && is_voter && !ReplicaId(replica.replica).is_witness();
+        is_origin || replica.origin.as_ref() == Some(origin)
+    };
+    if pool.replicas.iter().any(has_origin) { leader.shared_bytes } else { 0 }
+}
+
+/// Whether the leader of a clone's origin is filling a new replica. The clone's own new replica waits for that, because
+/// it can then share those blocks, and would take as long to copy them.
+pub fn is_origin_arriving(origin_leader: &ReplicaStatus) -> bool {
+    let learners =
+        origin_leader.members.iter().filter(|member| !member.voter && !ReplicaId(member.replica).is_witness());
+    let mut healths =
+        learners.map(|learner| ReplicaHealth::of(learner, origin_leader.replica, origin_leader.last_index));
+    healths.any(|health| !matches!(health, ReplicaHealth::Unreachable | ReplicaHealth::Stalled(_)))
+}
+
+/// The status of a clone that waits because of [`is_origin_arriving`].
+pub const AWAITS_ORIGIN: &str = "waiting for the repair of its origin, whose blocks the new replica will share";
+
 /// Counts what a rebuild of `copy_bytes` has yet to write into a pool, which holds `arrived` so far.
 pub fn add_rebuild(pool: &mut Pool, copy_bytes: u64, arrived: Option<&ReplicaStatus>) {
-    let missing = copy_bytes.saturating_sub(arrived.map_or(0, |replica| replica.allocated_bytes));
+    let missing = copy_bytes.saturating_sub(arrived.map_or(0, self::copy_bytes));
     pool.used_bytes = pool.used_bytes.saturating_add(missing);
     pool.writable_bytes = pool.writable_bytes.saturating_sub(missing);
 }
 
 #[cfg(test)]
 mod tests {
+    use ballast_api::control::SnapshotRef;
+
     use super::*;
 
     #[test]
@@ -50,5 +78,21 @@ mod tests {
         let arrived = ReplicaStatus { allocated_bytes: 100, ..ReplicaStatus::default() };
         add_rebuild(&mut pool, copy_bytes(&clone), Some(&arrived));
         assert_eq!((pool.used_bytes, pool.writable_bytes), (700, 150));
+    }
+
+    #[test]
+    fn a_clone_shares_blocks_beside_a_complete_replica_of_its_origin_or_beside_a_sibling() {
+        let origin = SnapshotRef { volume: vec![1; 16].into(), snapshot: vec![2; 16].into() };
+        let clone = ReplicaStatus { shared_bytes: 490, origin: Some(origin.clone()), ..ReplicaStatus::default() };
+        let of_origin = |replica: ReplicaId, role: &str| ReplicaStatus {
+            volume: origin.volume.clone(),
+            replica: replica.0,
+            role: role.to_owned(),
+            ..ReplicaStatus::default()
+        };
+        let beside = |replica| shared_bytes(&clone, &PoolStatus { replicas: vec![replica], ..PoolStatus::default() });
+        let (voter, learner) = (of_origin(ReplicaId(1), "follower"), of_origin(ReplicaId(1), "learner"));
+        let witness = of_origin(ReplicaId::witness(1), "follower");
+        assert_eq!([voter, clone.clone(), learner, witness].map(beside), [490, 490, 0, 0]);
     }
 }

@@ -14,6 +14,7 @@ use crate::format::label::Layout;
 use crate::format::superblock::Owner;
 use crate::journal::{BatchReader, Journal, Position};
 use crate::meta::{OldStore, Pages, TreeStore};
+use crate::state::DamagedTails;
 use crate::types::OpenOptions;
 
 /// This process, for the superblock.
@@ -29,7 +30,7 @@ fn owner() -> Owner {
 /// How long to wait for the previous owner's last operation on a mirror leg.
 const LAST_OPERATION: Duration = Duration::from_secs(3);
 
-pub(crate) fn open(devices: Vec<Arc<dyn Device>>, options: OpenOptions) -> Result<Engine> {
+pub(crate) fn open(devices: Vec<Arc<dyn Device>>, options: OpenOptions, tails: DamagedTails) -> Result<Engine> {
     let devices: Vec<Arc<PoolDevice>> = devices.into_iter().map(|device| Arc::new(PoolDevice::new(device))).collect();
     // A leg whose last operation hung may still be locked. It is usually released soon.
     let deadline = Instant::now() + if options.manual { Duration::ZERO } else { LAST_OPERATION };
@@ -49,7 +50,7 @@ pub(crate) fn open(devices: Vec<Arc<dyn Device>>, options: OpenOptions) -> Resul
             }
         }
     }
-    let result = open_locked(own.clone(), options);
+    let result = open_locked(own.clone(), options, tails);
     if result.is_err() {
         own.iter().for_each(|device| drop(device.raw().unlock()));
     }
@@ -59,7 +60,7 @@ pub(crate) fn open(devices: Vec<Arc<dyn Device>>, options: OpenOptions) -> Resul
     }
 }
 
-fn open_locked(devices: Vec<Arc<PoolDevice>>, options: OpenOptions) -> Result<Engine> {
+fn open_locked(devices: Vec<Arc<PoolDevice>>, options: OpenOptions, tails: DamagedTails) -> Result<Engine> {
     let mut members = members_with_lost_legs(devices, options.lost_sides)?;
     check_openings(&members)?;
     enlarge(&mut members);
@@ -95,8 +96,9 @@ fn open_locked(devices: Vec<Arc<PoolDevice>>, options: OpenOptions) -> Result<En
     let (reader, checkpointed) = (BatchReader { devices: &members.devices, layouts: &layouts }, journal.clone());
     let list_written = || reader.written_blocks(checkpointed.clone());
     let mut replay = Replay::new(&mut state, &meta, &list_written);
-    let tail = reader.replay(&mut journal, clean, &mut |batch| replay.batch(batch))?;
-    replay.finish(&tail, &devices)?;
+    let mut tail = reader.replay(&mut journal, clean, &mut |batch| replay.batch(batch))?;
+    let has_old_doubts = replay.find_doubts_again(&mut tail, |block| reader.may_be_written(block))?;
+    replay.finish(&tail, tails, &devices)?;
     holes::load(&mut state, &meta, &devices)?;
     holes::cover_used_blocks(&mut state, &meta, &devices)?;
     let (replayed, known) = (journal.live_batches(), journal.devices());
@@ -113,7 +115,7 @@ fn open_locked(devices: Vec<Arc<PoolDevice>>, options: OpenOptions) -> Result<En
         // Before anything is written to the new devices; see `Journal::add_rings`.
         checkpoint::run(&engine)?;
         tracing::info!(pool = %name, from = known, to = layouts.len(), "devices were added to the pool");
-    } else if tail.is_unknown {
+    } else if tail.is_unknown || has_old_doubts {
         // Before a new batch overwrites the evidence.
         checkpoint::write(&engine)?;
     } else if has_unknown_frees {

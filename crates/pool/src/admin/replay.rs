@@ -14,11 +14,11 @@ use crate::blockmap::view::{LeafListing, leaf_of};
 use crate::device::DeviceSet;
 use crate::error::{PoolError, Result};
 use crate::format::batch::Batch;
-use crate::format::leaf::LEAF_BLOCKS;
+use crate::format::leaf::{LEAF_BLOCKS, MapEntry};
 use crate::format::lineage::Snapshot;
 use crate::journal::Tail;
 use crate::meta::MetaStore;
-use crate::state::{Applied, AppliedRecord, Head, LeafChange, State};
+use crate::state::{Applied, AppliedRecord, DamagedTails, Head, Kind, LeafChange, State};
 
 pub(super) struct Replay<'a> {
     state: &'a mut State,
@@ -126,9 +126,33 @@ impl<'a> Replay<'a> {
         self.state.replay_lose_leaf((slot, number), head, written, &mut self.frees)
     }
 
+    /// Adds the entries to `tail` that an earlier recovery kept in doubt. Only their replica's lost tail is stored, so
+    /// this reads its unapplied payload. Returns whether there are any.
+    pub(super) fn find_doubts_again(
+        &self,
+        tail: &mut Tail,
+        may_be_written: impl Fn(MapEntry) -> Result<bool>,
+    ) -> Result<bool> {
+        let mut has_found = false;
+        let live = self.state.replicas().values().filter(|rs| rs.kind() == Kind::Live);
+        for rs in live.filter(|rs| rs.integrity().lost_tail.is_some()) {
+            let unapplied = rs.log().entries().filter(|entry| Some(entry.index()) > rs.applied_index());
+            let blocks = unapplied.flat_map(|entry| entry.stored().op.blocks(0).map(|block| (entry.index(), block)));
+            for (index, (lba, block)) in blocks {
+                if !rs.integrity().damaged.contains(&(lba, block.crc)) && !may_be_written(block)? {
+                    let first = tail.damaged_from.entry(rs.slot()).or_insert(index);
+                    *first = index.min(*first);
+                    has_found = true;
+                    break;
+                }
+            }
+        }
+        Ok(has_found)
+    }
+
     /// Turns the result into the state of a running pool. If a replica was lost, this reads all maps.
-    pub(super) fn finish(self, tail: &Tail, devices: &DeviceSet) -> Result<()> {
-        self.state.cut_tail(tail);
+    pub(super) fn finish(self, tail: &Tail, tails: DamagedTails, devices: &DeviceSet) -> Result<()> {
+        self.state.record_tail(tail, tails);
         self.state.finish_replay();
         if !self.state.has_lost_replicas() {
             return Ok(());

@@ -101,8 +101,8 @@ impl BlockMap {
         self.mapped = snapshot.mapped;
     }
 
-    /// Gives an empty map the base of the replica that it will be rebuilt from. A rebuilt clone owns
-    /// all of its blocks, because its origin may be in another pool.
+    /// Gives an empty map the base of the replica that it will be rebuilt from. Without an origin,
+    /// it owns all of its blocks.
     pub(crate) fn set_base(&mut self, base: u64) {
         self.lineage.base = base;
     }

@@ -235,6 +235,14 @@ impl SimDisks {
         Self::from_images(images, &self.sizes)
     }
 
+    /// Like [`Self::copy`], but the unreadable pages stay so.
+    #[doc(hidden)]
+    pub fn copy_with_bad_sectors(&self) -> Self {
+        let (copy, unreadable) = (self.copy(), self.state().unreadable.clone());
+        copy.state().unreadable = unreadable;
+        copy
+    }
+
     /// A copy whose disks are truncated or extended to these sizes.
     pub fn resized(&self, sizes: &[u64]) -> Self {
         let images = self.state().now.clone();

@@ -13,8 +13,9 @@ use crate::format::batch::{MAX_BATCH_BLOCKS, Record};
 use crate::journal::{Done, EncodedBatch, Pending, Reservation};
 use crate::state::{NextBatch, State};
 
-/// After this long without a batch, the journal is sealed and its lazy records are written. Blocks
-/// that a trim or a purge has freed wait for those.
+/// This long after the last batch, the journal is sealed. Until then, damage in that batch looks like a torn write.
+const SEAL: Duration = Duration::from_millis(100);
+/// An idle pool writes its lazy records this often. Blocks that a trim or a purge has freed wait for those.
 const IDLE: Duration = Duration::from_secs(1);
 
 /// The writer thread.
@@ -25,21 +26,21 @@ pub(crate) fn thread(engine: &Engine) {
 }
 
 fn write_until_stopped(engine: &Engine) {
-    let mut busy_at = Instant::now();
+    let (mut busy_at, mut pause) = (Instant::now(), IDLE);
     loop {
-        let written = if busy_at.elapsed() < IDLE {
+        let written = if busy_at.elapsed() < pause {
             write_batch(engine, false)
         } else {
-            busy_at = Instant::now();
+            (busy_at, pause) = (Instant::now(), IDLE);
             write_idle(engine)
         };
         match written {
-            Ok(true) => busy_at = Instant::now(),
+            Ok(true) => (busy_at, pause) = (Instant::now(), SEAL),
             Ok(false) if engine.state().health().is_stopped() => return engine.finish_violation(),
             Ok(false) => {}
             Err(error) => return engine.fault(&error.to_string()),
         }
-        engine.signals.writer.wait(IDLE);
+        engine.signals.writer.wait(pause);
     }
 }
 

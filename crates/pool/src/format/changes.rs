@@ -15,6 +15,21 @@ pub struct Segment {
     pub index: u64,
 }
 
+impl Segment {
+    /// All that a clone has before its first pass: the blocks of its origin. No source offers this index, so a
+    /// version that does not know it starts empty.
+    pub(crate) const ORIGIN: Self = Self { end: u64::MAX, index: u64::MAX };
+
+    pub(crate) fn is_origin(&self) -> bool {
+        self.index == Self::ORIGIN.index
+    }
+
+    /// The latest birth that the range has, in a map with this base.
+    pub(crate) fn birth(&self, base: u64) -> Option<u64> {
+        if self.is_origin() { base.checked_sub(1) } else { Some(base + self.index) }
+    }
+}
+
 /// A deleted snapshot that another replica may still be rebuilding from.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Bookmark {

@@ -43,6 +43,11 @@ impl Openings {
         }
     }
 
+    /// Whether a reversion has lost batches of this opening.
+    pub(crate) fn is_lost(&self, id: u64) -> bool {
+        self.0.iter().any(|opening| opening.id == id && opening.opened_at == LOST)
+    }
+
     /// Whether another opening has written the batch of `seen`.
     pub(crate) fn contradicts(&self, seen: Stamp) -> bool {
         match self.0.iter().rposition(|opening| opening.id == seen.opening) {

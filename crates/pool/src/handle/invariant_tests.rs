@@ -9,6 +9,7 @@ use super::testing::{open, pool, records, replica, run, wait, writes};
 use crate::engine::commit;
 use crate::invariant::Monitor;
 use crate::sim::SimDisks;
+use crate::state::DamagedTails;
 use crate::{Invariant, LogOp, OpenOptions, Pool, PoolError, Replica};
 
 /// A pool that treats violations as a release build does. Its replica has applied a block of ones.
@@ -16,7 +17,9 @@ fn release_pool(manual: bool) -> (SimDisks, Pool, Replica) {
     let (disks, first) = pool();
     run(&first, &replica(&first, 1, 1), writes(1, 1));
     first.close().unwrap();
-    let engine = crate::admin::open::open(disks.devices(), OpenOptions { manual, ..OpenOptions::default() }).unwrap();
+    let engine =
+        crate::admin::open::open(disks.devices(), OpenOptions { manual, ..OpenOptions::default() }, DamagedTails::Cut)
+            .unwrap();
     let pool = Pool::start(engine, Monitor::without_panics()).unwrap();
     let replica = pool.replica(pool.replicas()[0]).unwrap();
     (disks, pool, replica)

@@ -1,6 +1,8 @@
 //! The public handles. They validate arguments, find a volume's slot, and call the layers below.
 
 mod append;
+#[cfg(feature = "sim")]
+mod census;
 mod defrag;
 mod description;
 mod devices;
@@ -31,12 +33,15 @@ mod stats;
 pub(crate) mod testing;
 
 pub use append::DeferredAppend;
+#[cfg(feature = "sim")]
+pub use census::{BlockKind, StoredBlock};
 pub use defrag::Fragmentation;
 #[cfg(feature = "sim")]
 pub use defrag::Relocation;
 pub use digest::MapDigest;
 pub use export::Exporter;
 pub use install::Installer;
+pub use open::Opener;
 pub use pool::{Admission, Pool};
 pub use replica::Replica;
 pub use scan::{BlockScan, Scanned};

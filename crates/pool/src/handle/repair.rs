@@ -153,6 +153,18 @@ impl Replica {
         .await
     }
 
+    /// Repairs the block that a snapshot shows, and with it every view that shares it. Returns `false` unless `data`
+    /// has that block's checksums.
+    #[doc(hidden)]
+    pub async fn repair_in_snapshot(&self, id: SnapshotId, lba: Lba, data: Bytes) -> Result<bool, PoolError> {
+        self.blocking(move |engine, slot| {
+            let found = engine.state().replicas().live(slot)?.map().lineage().find(id).map(|found| found.generation);
+            let is_shown = |place: &crate::replica::version::Place| found.is_some_and(|it| place.views.contains(&it));
+            repair::rewrite(engine, slot, lba.0, &data, is_shown)
+        })
+        .await
+    }
+
     /// Makes all repairs so far durable. Otherwise a power loss may bring their damage back.
     pub async fn flush_repairs(&self) -> Result<(), PoolError> {
         self.blocking(|engine, _| {

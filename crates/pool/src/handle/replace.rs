@@ -8,7 +8,7 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use super::Pool;
+use super::{Opener, Pool};
 use crate::admin::create::is_absent;
 use crate::admin::wipe::label_of;
 use crate::device::labels::read_label;
@@ -40,20 +40,23 @@ fn has_name(path: &Path, name: &str) -> bool {
     path.display().to_string() == name
 }
 
-impl Pool {
-    /// Like [`Pool::open_or_create`], while mirror legs are being replaced. The pool is opened without
-    /// the new devices of `config`, and with those in `leaving` that it still needs. Call
-    /// [`Pool::replace_leaving`] afterwards to put each new device in its place.
-    pub fn open_replacing(config: &PoolConfig, leaving: &[PathBuf], options: OpenOptions) -> Result<Pool, PoolError> {
+impl Opener {
+    /// See [`Pool::open_replacing`].
+    pub fn open_replacing(
+        self,
+        config: &PoolConfig,
+        leaving: &[PathBuf],
+        options: OpenOptions,
+    ) -> Result<Pool, PoolError> {
         let old: Vec<PathBuf> =
             config.devices.iter().filter(|device| !is_new(device)).map(|device| device.path.clone()).collect();
         // If the leaving devices are blank too, there is no pool yet.
         let is_first = old.is_empty() && leaving.iter().all(|path| matches!(label_of(path), Ok(None)));
         if leaving.is_empty() || is_first {
-            return Self::open_or_create(config, options);
+            return self.open_or_create(config, options);
         }
         // A leg that `lost_sides` would give up may be among the leaving devices.
-        let missing = match Self::open(&old, OpenOptions { lost_sides: false, ..options.clone() }) {
+        let missing = match self.open(&old, OpenOptions { lost_sides: false, ..options.clone() }) {
             Err(error) => error,
             opened => return opened,
         };
@@ -61,10 +64,19 @@ impl Pool {
         let needed = leaving.iter().filter(|path| label(path).is_some_and(|own| is_needed(&own, &all)));
         let paths: Vec<PathBuf> = old.iter().chain(needed).cloned().collect();
         // Report what the remaining devices lack, rather than the error of the leaving ones.
-        Self::open(&paths, options).map_err(|error| {
+        self.open(&paths, options).map_err(|error| {
             tracing::error!(%error, "the pool cannot be opened with the devices that are leaving it either");
             missing
         })
+    }
+}
+
+impl Pool {
+    /// Like [`Pool::open_or_create`], while mirror legs are being replaced. The pool is opened without
+    /// the new devices of `config`, and with those in `leaving` that it still needs. Call
+    /// [`Pool::replace_leaving`] afterwards to put each new device in its place.
+    pub fn open_replacing(config: &PoolConfig, leaving: &[PathBuf], options: OpenOptions) -> Result<Pool, PoolError> {
+        Opener::ALONE.open_replacing(config, leaving, options)
     }
 
     /// Replaces leaving or missing legs with the new devices of `config`, and adds the rest to the

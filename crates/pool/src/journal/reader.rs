@@ -177,7 +177,7 @@ impl<D: std::ops::Deref<Target = PoolDevice>> BatchReader<'_, D> {
     }
 
     /// A block that cannot be read counts as written: its reader gets it from another replica.
-    fn may_be_written(&self, written: MapEntry) -> Result<bool> {
+    pub(crate) fn may_be_written(&self, written: MapEntry) -> Result<bool> {
         let ((device, at), mut block) = (split_block(written.addr()), vec![0; BLOCK as usize]);
         if !self.layouts.get(device).is_some_and(|layout| layout.extent_range().contains(&at)) {
             return Err(PoolError::metadata("the journal", "its last batch names a block outside the pool"));

@@ -104,7 +104,7 @@ impl Journal {
         self.next_seq
     }
 
-    pub(super) fn pool_hash(&self) -> u64 {
+    pub(crate) fn pool_hash(&self) -> u64 {
         self.pool_hash
     }
 

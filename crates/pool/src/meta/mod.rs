@@ -31,6 +31,8 @@ pub(crate) use pace::{Pace, Stopwatch};
 pub(crate) use pages::Pages;
 pub(crate) use store::TreeStore;
 pub(crate) use upgrade::OldStore;
+#[cfg(feature = "sim")]
+pub(crate) use verify::PageUse;
 pub(crate) use verify::Scrubbed;
 
 use std::borrow::Cow;
@@ -103,6 +105,9 @@ pub(crate) trait MetaStore: MetaRead + Send + Sync {
     fn scrub(&self, from: &[u8]) -> Result<Scrubbed>;
     /// Checks the store's bitmap and counts, and returns the inconsistencies.
     fn check(&self) -> Result<Vec<String>>;
+    /// The byte offset and the use of each page.
+    #[cfg(feature = "sim")]
+    fn census(&self) -> Result<Vec<(u64, PageUse)>>;
     /// The byte ranges of the devices that it has used.
     fn space(&self) -> Vec<(Arc<PoolDevice>, Range<u64>)>;
     /// Like [`MetaStore::space`], including the space that is preallocated in sparse files.

@@ -208,6 +208,11 @@ impl MetaStore for TreeStore {
         self.read(|tree, head| super::verify::scrub(&tree, head, from))
     }
 
+    #[cfg(feature = "sim")]
+    fn census(&self) -> Result<Vec<(u64, super::PageUse)>> {
+        self.read(|tree, head| super::verify::census(&tree, head))
+    }
+
     fn check(&self) -> Result<Vec<String>> {
         self.read(|tree, head| super::verify::check(&tree, head))
     }

@@ -59,6 +59,31 @@ pub(super) fn scrub(tree: &Tree<'_>, head: &Head, from: &[u8]) -> Result<Scrubbe
     Ok(found)
 }
 
+/// What a page holds.
+#[cfg(feature = "sim")]
+#[derive(Clone)]
+pub(crate) enum PageUse {
+    Bitmap,
+    Node,
+    /// A part of the value with this key.
+    Value(Vec<u8>),
+}
+
+/// The byte offset and the use of every copy of every page.
+#[cfg(feature = "sim")]
+pub(super) fn census(tree: &Tree<'_>, head: &Head) -> Result<Vec<(u64, PageUse)>> {
+    let mut used = vec![(tree.pages_of(head.bitmap.clone())?, PageUse::Bitmap)];
+    tree.walk(&[], &mut |step| {
+        used.push(match step {
+            Step::Node(page) => (vec![page], PageUse::Node),
+            Step::Entry(entry) => (tree.pages_of_value(entry)?, PageUse::Value(entry.key.to_vec())),
+        });
+        Ok(ControlFlow::Continue(()))
+    })?;
+    let copies = used.iter().flat_map(|(pages, what)| pages.iter().flat_map(Page::copies).map(move |at| (at, what)));
+    copies.map(|(number, what)| Ok((tree.pages.locate(number)?.1, what.clone()))).collect()
+}
+
 /// Compares the tree with its bitmap and its counts, and returns the inconsistencies.
 pub(super) fn check(tree: &Tree<'_>, head: &Head) -> Result<Vec<String>> {
     let (mut seen, mut counts, mut problems) = (Bitmap::default(), Counts::default(), Vec::new());

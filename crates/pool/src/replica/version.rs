@@ -72,7 +72,9 @@ impl BlockVersion {
         self.is_applied
     }
 
-    pub(crate) fn crc(&self) -> u32 {
+    /// The CRC that the block should have.
+    #[doc(hidden)]
+    pub fn crc(&self) -> u32 {
         self.crc
     }
 
@@ -146,6 +148,17 @@ pub(crate) fn places(
     places
 }
 
+/// The blocks that entry `index` writes, as versions that the volume has not shown yet.
+pub(crate) fn logged(rs: &ReplicaState, index: u64) -> Vec<Place> {
+    let Some(stored) = rs.entry(index).map(|entry| entry.stored()) else { return Vec::new() };
+    let place = |(lba, block): (u64, MapEntry)| {
+        let (written_by, tag, shown) = (Some(index), Some(stored.mark.tag), Vec::new());
+        let version = BlockVersion { lba, crc: block.crc, hash: block.hash, written_by, tag, is_applied: false, shown };
+        Place { addr: block.addr(), version, views: Vec::new() }
+    };
+    stored.op.blocks(0).map(place).collect()
+}
+
 fn place_of(places: &mut Vec<Place>, lba: u64, entry: MapEntry) -> &mut Place {
     let at = places.iter().position(|place| place.addr == entry.addr()).unwrap_or_else(|| {
         let (crc, shown) = (entry.crc, Vec::new());
@@ -171,7 +184,7 @@ fn span(rs: &ReplicaState, generation: u32, lba: u64, entry: MapEntry) -> Option
         return Some(since.min(snapshot.mark.index)..=snapshot.mark.index);
     }
     let complete = match &changes.rebuild {
-        Some(segments) => segments.iter().find(|segment| lba < segment.end)?.index,
+        Some(segments) => segments.iter().find(|segment| lba < segment.end).filter(|it| !it.is_origin())?.index,
         None => rs.applied_index().unwrap_or(0),
     };
     // Otherwise a rebuild has brought the block from beyond that index.

@@ -41,7 +41,7 @@ pub(crate) use freeze::Frozen;
 pub(crate) use health::Fault;
 pub(crate) use paging::Lookup;
 pub(crate) use rebuild::PassId;
-pub(crate) use recovery::AppliedRecord;
+pub(crate) use recovery::{AppliedRecord, DamagedTails};
 pub(crate) use relocation::Move;
 pub(crate) use replica::{Applied, Entry, Kind, LeafChange, ReplicaState};
 pub(crate) use summary::{Published, Summary};

@@ -3,12 +3,14 @@
 //! None of them is journalled. A change becomes durable with the next checkpoint, and the block that it
 //! replaces is not reused before then.
 
+use ballast_api::{SnapshotId, VolumeId};
 use bytes::Bytes;
 
-use super::{ReplicaState, State};
+use super::{Kind, ReplicaState, State};
 use crate::error::{PoolError, Result};
 use crate::format::changes::Segment;
 use crate::format::leaf::MapEntry;
+use crate::format::lineage::{Origin, Snapshot, Visibility};
 use crate::types::{History, LogMark, SnapshotInfo};
 
 /// Blocks between checkpoints, and so roughly what is sent again after a crash: 16 MiB.
@@ -57,11 +59,31 @@ impl State {
         self.rebuilt_by(pass)?.applied().map_or(Ok(()), |applied| self.purge(pass.slot, applied))
     }
 
-    /// Moves the replica to a new slot with an empty map, and returns that slot. The old one is reclaimed
-    /// like a deleted replica. A checkpoint must follow.
-    pub(crate) fn move_to_empty(&mut self, pass: PassId, base: u64) -> Result<u32> {
+    /// The slot and the snapshot whose blocks a clone with this `base` can share. A deleted snapshot counts only
+    /// while another clone keeps it.
+    pub(crate) fn find_origin(&self, volume: VolumeId, id: SnapshotId, base: u64) -> Option<(u32, Snapshot)> {
+        let is_kept = |origin: Origin| {
+            self.replicas.values().any(|rs| rs.kind() == Kind::Live && rs.map().lineage().origin == Some(origin))
+        };
+        let intact = self.replicas.values().filter(|rs| rs.volume() == volume && rs.map_fault().is_none());
+        let found = intact.filter_map(|rs| {
+            let snapshot = *rs.map().lineage().find(id).filter(|snapshot| snapshot.birth + 1 == base)?;
+            let is_visible = rs.kind() == Kind::Live && snapshot.visibility == Visibility::Visible;
+            let is_lasting = is_visible || is_kept(Origin { slot: rs.slot(), generation: snapshot.generation });
+            is_lasting.then_some((rs.slot(), snapshot))
+        });
+        found.max_by_key(|(slot, _)| *slot)
+    }
+
+    /// Moves the replica to a new slot whose map is empty or that of `origin`, and returns that slot. The old one is
+    /// reclaimed like a deleted replica. A checkpoint must follow.
+    pub(crate) fn move_to_empty(&mut self, pass: PassId, base: u64, origin: Option<(u32, Snapshot)>) -> Result<u32> {
         let slot = self.replicas.next_slot();
-        let new = self.rebuilt_by(pass)?.move_to_empty(slot, base)?;
+        let mut new = self.rebuilt_by(pass)?.move_to_empty(slot, base)?;
+        if let Some((source, snapshot)) = origin {
+            new.map_mut().set_origin(source, &snapshot);
+            new.finish_piece(Segment::ORIGIN, None);
+        }
         self.replicas.delete(pass.slot, &mut Vec::new());
         self.replicas.insert(new);
         Ok(slot)

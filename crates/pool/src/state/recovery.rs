@@ -27,6 +27,14 @@ pub(crate) struct AppliedRecord {
     pub(crate) skips: Vec<u64>,
 }
 
+/// What recovery does with a log from its first entry whose payload may be torn.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum DamagedTails {
+    Cut,
+    /// The entries stay in the log, in doubt.
+    Keep,
+}
+
 impl State {
     pub(crate) fn restore_stamps(&mut self, peers: BTreeMap<PoolId, Stamp>, openings: Openings) {
         self.stamps.load(peers, openings);
@@ -156,12 +164,12 @@ impl State {
         frees.drain(..).for_each(|addr| self.alloc.bitmap.release(addr));
     }
 
-    /// Drops the entries whose payload is damaged, and records what each replica may have lost.
-    pub(crate) fn cut_tail(&mut self, tail: &Tail) {
+    /// Records what each replica may have lost.
+    pub(crate) fn record_tail(&mut self, tail: &Tail, tails: DamagedTails) {
         let mut frees = Vec::new();
         for (slot, index) in &tail.damaged_from {
             if let Ok(rs) = self.replicas.live_mut(*slot) {
-                rs.cut_tail(*index, &mut frees);
+                rs.record_damaged_tail(*index, tails, &mut frees);
             }
         }
         self.release_replayed(&mut frees);

@@ -48,6 +48,16 @@ impl Stamps {
         Stamp::new(self.opening, batch)
     }
 
+    /// The stamp before batch `durable`, unless that batch is from an earlier opening.
+    pub(crate) fn lasting(&self, durable: u64) -> Stamp {
+        self.own(durable.saturating_sub(1).max(self.opened_at.min(durable)))
+    }
+
+    /// Whether the loss of this stamp's batches is on record.
+    pub(crate) fn has_accepted(&self, seen: Stamp) -> bool {
+        self.openings.is_lost(seen.opening)
+    }
+
     #[cfg(feature = "sim")]
     pub(super) fn resume_opening(&mut self, opening: u64) {
         self.opening = opening;

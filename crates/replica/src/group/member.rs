@@ -24,6 +24,7 @@ use super::acknowledged::Acknowledged;
 use super::audits::Audits;
 use super::compaction::{Signals, compact_log};
 use super::damage::Damage;
+use super::doubt::Doubt;
 use super::handover_state::HandoverState;
 use super::metrics::{group_view, has_settled};
 use super::owner::OwnerSlot;
@@ -146,6 +147,7 @@ pub struct Member {
     damage: Damage,
     audits: Audits,
     acknowledged: Acknowledged,
+    doubt: Doubt,
     /// A survey has found a loss that no other voter can repair. Sessions read this without the pool's lock.
     has_final_loss: AtomicBool,
     last_at_start: Option<LogId>,
@@ -194,7 +196,7 @@ impl Member {
         let (view, digests) = (machine.view(), machine.digests());
         let network = network.rebuilding_after_growth(start, view.clone());
         let mut settings = settings::config();
-        Arc::make_mut(&mut settings).enable_elect = !is_witness;
+        Arc::make_mut(&mut settings).enable_elect = !is_witness && store.doubtful_from().is_none();
         let shard = directory.assign_shard();
         let raft = shard
             .scope(Box::pin(Raft::new(config.replica.0, settings, network, log, machine)))
@@ -248,6 +250,7 @@ impl Member {
             damage: Damage::default(),
             audits: Audits::default(),
             acknowledged: Acknowledged::default(),
+            doubt: Doubt::default(),
             has_final_loss: AtomicBool::new(false),
             last_at_start,
             digests,
@@ -390,6 +393,10 @@ impl Member {
 
     pub(crate) fn acknowledged(&self) -> &Acknowledged {
         &self.acknowledged
+    }
+
+    pub(crate) fn doubt(&self) -> &Doubt {
+        &self.doubt
     }
 
     pub(super) fn note_final_loss(&self) {

@@ -1,16 +1,19 @@
 //! The set of group members in one pool process: creation, deletion, salvage and restarts.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, VecDeque};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, PoisonError, RwLock, Weak};
 use std::time::Duration;
 
+use ballast_api::control::DroppedWrites;
+use ballast_api::internal::describe_dropped;
 use ballast_api::{BlockCount, ReplicaId, SnapshotId, VolumeId};
 use ballast_pool::{Damage, Pool, PoolError};
 use openraft::async_runtime::watch::WatchReceiver;
 use tokio::sync::{Mutex, mpsc};
 use tokio::time::{Instant, MissedTickBehavior};
 
+use super::doubt::{self, Resolution};
 use super::member::{Member, MemberConfig, MemberError};
 use super::quiet;
 use super::salvage::{self, SalvageError};
@@ -26,6 +29,8 @@ use crate::transport::repair::repair;
 const RESTART_POLL: Duration = Duration::from_secs(1);
 /// A member that keeps stopping is restarted with exponential backoff, up to this delay.
 const MAX_BACKOFF: Duration = Duration::from_secs(60);
+/// The most reports of dropped writes that are kept.
+const MAX_DROPPED: usize = 64;
 
 /// Preconditions for deleting a replica, because the caller's information may be stale.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -55,6 +60,7 @@ pub struct Members {
     /// Serializes changes to the set of members.
     changing: Mutex<()>,
     stopping: AtomicBool,
+    dropped: std::sync::Mutex<VecDeque<DroppedWrites>>,
 }
 
 impl Members {
@@ -68,6 +74,7 @@ impl Members {
             failed: RwLock::default(),
             changing: Mutex::new(()),
             stopping: AtomicBool::new(false),
+            dropped: std::sync::Mutex::default(),
         });
         members.directory.prober().attach(&members.pool);
         tokio::spawn(run_steward(Arc::downgrade(&members)));
@@ -221,14 +228,21 @@ impl Members {
         if last.is_some_and(|last| salvage::generation(log_id_of(&last).leader_id.term) == generation) {
             return Ok(());
         }
-        if !member.raft().metrics().borrow_watched().membership_config.voter_ids().any(|voter| voter == id.0) {
-            return Err(SalvageError::NotVoter);
+        // A learner whose log names it has everything from before it was added.
+        if member.raft().metrics().borrow_watched().membership_config.membership().get_node(&id.0).is_none() {
+            return Err(SalvageError::NotMember);
         }
         if let Some(reason) = salvage::unusable(member.store(), id) {
             return Err(SalvageError::Unusable(reason));
         }
         tracing::warn!(%volume, generation, "salvage: this replica becomes the only member");
         member.stop().await;
+        if let Some(first) = member.store().doubtful_from() {
+            let index = first.max(member.doubt().undecided_from());
+            let dropped_from = member.store().log_mark(index).map(|mark| mark.index);
+            dropped_from.into_iter().for_each(|index| self.report_dropped(&member, index));
+            member.store().end_doubt(dropped_from).await?;
+        }
         salvage::force_sole_member(member.store(), id, generation).await?;
         self.start_one(volume).await?;
         Ok(())
@@ -261,6 +275,12 @@ impl Members {
                 continue;
             }
             for member in self.all() {
+                if let Some(resolution) = member.doubt().resolution() {
+                    if let Err(error) = self.end_doubt(&member, resolution).await {
+                        tracing::warn!(volume = %member.volume(), %error, "replica failed to start");
+                    }
+                    continue;
+                }
                 if member.store().has_lost_leaves() && member.is_only_data_voter() {
                     member.store().accept_lost_leaves();
                 }
@@ -294,6 +314,48 @@ impl Members {
                 }
             }
         }
+    }
+
+    /// Changes the log of a member as its doubt was resolved, and restarts it.
+    async fn end_doubt(&self, member: &Arc<Member>, resolution: Resolution) -> Result<(), MemberError> {
+        let _one_at_a_time = self.changing.lock().await;
+        let (volume, store) = (member.volume(), member.store());
+        if !self.get(volume).is_some_and(|running| Arc::ptr_eq(&running, member)) || store.doubtful_from().is_none() {
+            return Ok(());
+        }
+        tracing::info!(%volume, ?resolution, "the voters have decided about the damaged end of this replica's log");
+        member.stop().await;
+        let dropped_from = match resolution {
+            Resolution::Kept => None,
+            Resolution::Replaced(index) => Some(index),
+            Resolution::Dropped(index) => {
+                self.report_dropped(member, index);
+                Some(index)
+            }
+        };
+        store.end_doubt(dropped_from).await?;
+        self.start_one(volume).await.map(drop)
+    }
+
+    fn report_dropped(&self, member: &Member, first_index: u64) {
+        let dropped = doubt::dropped_writes(member.store(), &member.config().name, first_index);
+        tracing::warn!(volume = %member.volume(), "{}", describe_dropped(&dropped));
+        let mut all = self.dropped.lock().unwrap_or_else(PoisonError::into_inner);
+        if all.len() == MAX_DROPPED {
+            all.pop_front();
+        }
+        all.push_back(dropped);
+    }
+
+    /// The last writes that recovery has dropped, oldest first.
+    pub(crate) fn dropped_writes(&self) -> Vec<DroppedWrites> {
+        self.dropped.lock().unwrap_or_else(PoisonError::into_inner).iter().cloned().collect()
+    }
+
+    /// Tells the other pools that this one has found its disks reverted, by a stamp that was stored outside it.
+    #[doc(hidden)]
+    pub fn note_reversion(&self) {
+        self.directory.prober().note_reversion();
     }
 
     /// The replicas that have stopped or failed to start, with the reason.

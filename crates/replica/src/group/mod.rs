@@ -5,6 +5,7 @@ pub(crate) mod audit;
 mod audits;
 mod compaction;
 mod damage;
+mod doubt;
 pub mod export;
 pub(crate) mod handover;
 mod handover_state;

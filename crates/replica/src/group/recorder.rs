@@ -26,6 +26,8 @@ struct State {
     shed_at: Option<Instant>,
     /// The age in seconds of the youngest point that was deleted inside the window, and when that was.
     deleted_early: Option<(u32, Instant)>,
+    /// The last second with a point while a wipe had its pin. A released pin is not set again for the same wipe.
+    wipes_handled_until: u32,
 }
 
 #[derive(Default)]
@@ -98,6 +100,14 @@ impl Recorder {
     pub(crate) fn is_shortened(&self, window: u32, now: Instant) -> bool {
         let is_inside = |(age, at): (u32, Instant)| u64::from(age) + (now - at).as_secs() < u64::from(window);
         self.state().deleted_early.is_some_and(is_inside)
+    }
+
+    pub(crate) fn note_wipe_handled(&self, second: u32) {
+        self.state().wipes_handled_until = second;
+    }
+
+    pub(super) fn wipes_handled_until(&self) -> u32 {
+        self.state().wipes_handled_until
     }
 
     /// Adds the recent past to what the pools report now.

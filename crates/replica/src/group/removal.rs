@@ -2,21 +2,18 @@
 //! must pass an audit. It is in the pools, so it holds for every cause and every control plane.
 
 use std::cmp::Reverse;
-use std::time::Duration;
 
-use ballast_api::replica::copies_client::CopiesClient;
-use ballast_api::replica::{AuditReply, AuditRequest, AuditResult, LeavingReplica};
+use ballast_api::replica::{AuditReply, AuditResult};
 use ballast_api::{BLOCK_SIZE, PoolId, ReplicaId};
 use ballast_pool::Replica;
 use tonic::Status;
 
 use super::audit::{self, RESPONSE_WAIT};
 use super::member::Member;
-use crate::model::codec::log_id_to_wire;
 use crate::model::types::LogId;
+use crate::transport::audit::{self as remote, CALL_TIMEOUT};
 use crate::transport::directory::Directory;
 
-const CALL_TIMEOUT: Duration = Duration::from_secs(3);
 const _: () = assert!(RESPONSE_WAIT.as_millis() < CALL_TIMEOUT.as_millis(), "the caller must outwait the audit");
 
 /// Why replicas must stay for now.
@@ -76,7 +73,7 @@ impl Removal<'_> {
         self.keepers.sort_by_key(|(id, pool)| (self.directory.is_silent(*pool), Reverse(*id)));
         let mut obstacle = Unproven::NoKeeper;
         for &(id, pool) in &self.keepers {
-            let Ok(Some(reply)) = tokio::time::timeout(CALL_TIMEOUT, self.audit(id, pool)).await else { continue };
+            let Some(reply) = self.audit(id, pool).await else { continue };
             match reply.result() {
                 AuditResult::Complete => return Ok(()),
                 AuditResult::Running => return Err(Unproven::Running(id)),
@@ -92,22 +89,12 @@ impl Removal<'_> {
     }
 
     async fn audit(&self, keeper: ReplicaId, pool: PoolId) -> Option<AuditReply> {
-        let mut request = AuditRequest::default();
-        request.volume = self.store.volume().to_bytes();
-        request.to = keeper.0;
+        let mut request = remote::request(self.store.volume(), keeper, &self.leaving, self.entry);
         request.forked = self.store.is_forked();
         request.suspected = self.is_suspected;
-        request.applied = self.entry.as_ref().map(log_id_to_wire);
-        for (id, pool) in &self.leaving {
-            let mut leaving = LeavingReplica::default();
-            leaving.replica = id.0;
-            leaving.pool = pool.to_bytes();
-            request.leaving.push(leaving);
-        }
         if let Some(member) = self.member.filter(|member| member.config().replica == keeper) {
             return Some(audit::poll(member, &request).await);
         }
-        let channel = self.directory.link(pool).ok()?.call_channel().await.ok()?;
-        Some(CopiesClient::new(channel).audit(request).await.ok()?.into_inner())
+        remote::call(self.directory, pool, request).await
     }
 }

@@ -5,7 +5,9 @@ use std::collections::HashSet;
 use std::time::Duration;
 
 use ballast_api::control::{RecordingGap, RewindPause};
+use ballast_api::internal::describe_wipe;
 use ballast_api::{ReplicaId, SnapshotId};
+use ballast_input::time::format;
 use futures_util::FutureExt as _;
 use futures_util::future::join_all;
 use openraft::async_runtime::watch::WatchReceiver;
@@ -18,8 +20,9 @@ use crate::model::rewind::history::{Counts, Held, History};
 use crate::model::rewind::note::{Note, Policy};
 use crate::model::rewind::point::{Count, Point};
 use crate::model::rewind::recording::{Occasion, Recording, Situation};
+use crate::model::rewind::wipe::{self, WipeStep};
 use crate::model::types::LeaderId;
-use crate::model::volume::Command;
+use crate::model::volume::{Command, SnapshotNote};
 
 /// The time for one step of maintenance. Entries that were proposed may still commit afterwards.
 pub(super) const STEP_TIMEOUT: Duration = Duration::from_secs(20);
@@ -132,7 +135,18 @@ pub(crate) fn history_at(member: &Member, time: AgreedTime) -> Option<History> {
         blocks: member.blocks().0,
         mapped: member.store().usage().mapped,
         latest: member.recorder().counts(term, member.store().displaced_blocks()),
+        before_wipe: member.view().before_wipe(),
     })
+}
+
+/// The command that makes a point the snapshot `id`. The caller holds the lock for changes to points.
+pub(crate) fn pin(member: &Member, point: SnapshotId, id: SnapshotId, name: &str, second: u64) -> Command {
+    let order: Vec<SnapshotId> = member.store().snapshots().iter().map(|info| info.id).collect();
+    let position = |id: SnapshotId| order.iter().position(|held| *held == id);
+    let known = member.view().stored_snapshots();
+    let after = known.iter().rfind(|(_, stored)| position(*stored).is_some_and(|at| Some(at) <= position(point)));
+    let name = Note::Pin { point, after: after.map(|(note, _)| note.id), name }.encode();
+    Command::Snapshot(SnapshotNote { id, name, taken_ms: second * 1000 })
 }
 
 pub(crate) fn gap(member: &Member, policy: Policy) -> RecordingGap {
@@ -145,7 +159,7 @@ pub(crate) fn gap(member: &Member, policy: Policy) -> RecordingGap {
 
 /// History yields to a receiver that lacks space, but only if that lets the replica fit.
 fn rebuild_state(member: &Member) -> Rebuild {
-    let expendable = || match member.view().stored_snapshots().is_empty() {
+    let expendable = || match member.view().snapshots().is_empty() {
         true => member.store().usage().snapshots,
         false => history(member).map_or(0, |history| history.used_blocks()),
     };
@@ -167,13 +181,29 @@ fn pressure(member: &Member) -> Pressure {
     member.recorder().smooth(reported.max().unwrap_or_default(), Instant::now())
 }
 
+enum Plan {
+    Wipe(WipeStep),
+    History(Step),
+}
+
 /// Takes the next step, if one is due. An idle group stays quiet otherwise. A failed step is planned again.
 pub(super) async fn maintain(member: &Member) {
     let _exclusive = member.recorder().changing.lock().await;
     update_recording(member).await;
     let (pressure, rebuild) = (pressure(member), rebuild_state(member));
-    let plan = || history(member).map_or(Step::Nothing, |history| history.next_step(pressure, rebuild));
-    if plan() == Step::Nothing {
+    let plan = || {
+        let (time, history) = (situation(member).time, history(member)?);
+        if let (Some(_), Some(newest)) = (history.before_wipe, history.points.last()) {
+            member.recorder().note_wipe_handled(newest.point.second);
+        }
+        let now = (!time.is_disputed).then(|| time.reading.second());
+        match history.wipe_step((pressure, rebuild), member.recorder().wipes_handled_until(), now) {
+            Some(WipeStep::TakePoint) if member.view().is_incomplete() => None,
+            step => step.map(Plan::Wipe),
+        }
+        .or_else(|| Some(history.next_step(pressure, rebuild)).filter(|step| *step != Step::Nothing).map(Plan::History))
+    };
+    if plan().is_none() {
         return;
     }
     let step = async {
@@ -183,16 +213,27 @@ pub(super) async fn maintain(member: &Member) {
         if !member.confirm_leadership().await {
             return None;
         }
-        let commands = match plan() {
-            Step::Nothing => return None,
-            Step::TakePoint => return take_point(member, leader, Occasion::Write).await.ok(),
-            Step::Pause(reason) => {
+        let commands = match plan()? {
+            Plan::History(Step::Nothing) => return None,
+            Plan::History(Step::TakePoint) | Plan::Wipe(WipeStep::TakePoint) => {
+                return take_point(member, leader, Occasion::Write).await.ok();
+            }
+            Plan::Wipe(WipeStep::Pin(point)) => {
+                let (second, id) = (point.second.into(), point.id());
+                tracing::warn!(volume = %member.volume(), "{}", describe_wipe(&format(second)));
+                vec![pin(member, id, wipe::pin_id(id), &format!("before-wipe-{second}"), second)]
+            }
+            Plan::Wipe(WipeStep::Release(point)) => {
+                tracing::info!(volume = %member.volume(), "releasing the second before a wipe");
+                vec![Command::DropSnapshot { id: wipe::pin_id(point.id()) }]
+            }
+            Plan::History(Step::Pause(reason)) => {
                 tracing::info!(volume = %member.volume(), reason = reason.as_str_name(), "rewind recording changes");
                 // The seconds since the last write would otherwise be lost.
                 take_point(member, leader, Occasion::Write).await.ok()?;
                 vec![Command::policy(Note::Pause(reason))]
             }
-            Step::Delete(ids) => {
+            Plan::History(Step::Delete(ids)) => {
                 note_deletion(member, |id| ids.last() == Some(id));
                 if matches!(rebuild, Rebuild::Blocked(_)) {
                     member.transfers().note_yielded();

@@ -33,8 +33,8 @@ pub(crate) fn unusable(store: &Replica, id: ReplicaId) -> Option<&'static str> {
 pub(crate) enum SalvageError {
     #[error("this pool runs no replica of the volume; if it holds a failed one, use `ballast pool export`")]
     NotRunning,
-    #[error("this replica is not a voter, so it may be incomplete; use another pool, or `ballast pool export`")]
-    NotVoter,
+    #[error("this replica is not a member of the volume, or not yet; use another pool, or `ballast pool export`")]
+    NotMember,
     #[error("this replica {0}; use another pool")]
     Unusable(&'static str),
     #[error("the replica is already in generation {0}; a salvage needs a later one")]

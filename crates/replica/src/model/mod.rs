@@ -1,6 +1,7 @@
 //! Types, encodings, settings and decisions. This layer does no I/O.
 
 pub mod codec;
+pub(crate) mod doubt;
 pub(crate) mod held_commit;
 pub(crate) mod idle;
 pub(crate) mod lag;

@@ -8,7 +8,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use ballast_api::replica::PositionRequest;
+use ballast_api::replica::rebuild_client::RebuildClient;
 use ballast_api::{PoolId, ReplicaId};
+use futures_util::future::join_all;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{ChangeMembershipError, ClientWriteError, ForwardToLeader, RaftError};
 use openraft::raft::Precondition;
@@ -84,12 +87,15 @@ async fn check_rewind_support(member: &Member, pool: PoolId) -> Result<(), Statu
 pub(super) async fn change_voters(member: &Member, voters: BTreeSet<ReplicaId>) -> Result<(), Status> {
     check_voters(&voters).map_err(|error| Status::invalid_argument(error.to_string()))?;
     let Some((mut view, at)) = validate_voters(member, &voters).await? else { return Ok(()) };
-    // A replica that cannot be asked for its blocks leaves at once. It is deleted only after an audit.
+    // A replica that is unreachable or has failed leaves at once, so that its successor can vote. It is deleted only
+    // after an audit.
     let directory = member.directory();
     let pools =
         |ids: &BTreeSet<ReplicaId>| ids.iter().filter_map(|id| Some((*id, view.members.get(id)?.pool))).collect();
     let mut leaving: Vec<_> = pools(&(&view.voters - &voters));
     leaving.retain(|(id, pool)| !id.is_witness() && !directory.is_silent(*pool));
+    let running = join_all(leaving.iter().map(|(id, pool)| may_be_running(member, *id, *pool))).await;
+    let leaving = Vec::from_iter(leaving.into_iter().zip(running).filter_map(|(it, runs)| runs.then_some(it)));
     if !leaving.is_empty() && !view.joint {
         let (store, keepers) = (member.store(), pools(&voters));
         let entry = store.applied().as_ref().map(log_id_of);
@@ -108,6 +114,17 @@ pub(super) async fn change_voters(member: &Member, voters: BTreeSet<ReplicaId>) 
     // Outgoing voters leave the group. As learners they would receive the log indefinitely.
     propose(member, Change::ReplaceAllVoters(voters.into_iter().map(|id| id.0).collect()), false, at).await?;
     if hands_over { Err(not_leader(member, None)) } else { Ok(()) }
+}
+
+/// `false` if the replica's pool responds that it does not run it.
+async fn may_be_running(member: &Member, replica: ReplicaId, pool: PoolId) -> bool {
+    let query = async {
+        let channel = member.directory().link(pool).ok()?.call_channel().await.ok()?;
+        let request = PositionRequest { volume: member.volume().to_bytes(), to: replica.0 };
+        RebuildClient::new(channel).position(request).await.err()
+    };
+    replica == member.config().replica
+        || !matches!(timeout_at(Instant::now() + CONTACT, query).await, Ok(Some(status)) if status.code() == Code::NotFound)
 }
 
 /// The view in which the group can change to `voters`; `None` if it has them already.

@@ -7,9 +7,10 @@ use ballast_api::control::pool_recovery_server::PoolRecovery;
 use ballast_api::control::{
     AddDevicesRequest, AddLearnerRequest, ChangeVotersRequest, CreateReplicaRequest, Description, Empty,
     FormGroupRequest, FreezeHistoryRequest, GrowVolumeRequest, Member as WireMember, NewDevice, PauseRequest,
-    PeerTable, PoolReport, PoolStatus, RemoveLearnerRequest, ReplicaStatus, RetireReplicaRequest, RewindWindowRequest,
-    SalvageRequest, ScrubRequest, ScrubStatus, SetDescriptionRequest, SnapshotAtRequest, SnapshotRef, SnapshotRequest,
-    SnapshotUsageReply, TakePausedRequest, Timeline, TransferLeadershipRequest, Verification, VolumeRef,
+    PeerTable, PoolReport, PoolStamp, PoolStatus, RemoveLearnerRequest, RepairBlocksReply, RepairBlocksRequest,
+    ReplicaStatus, RetireReplicaRequest, RewindWindowRequest, SalvageRequest, ScrubRequest, ScrubStatus,
+    SetDescriptionRequest, SnapshotAtRequest, SnapshotRef, SnapshotRequest, SnapshotUsageReply, TakePausedRequest,
+    Timeline, TransferLeadershipRequest, Verification, VolumeRef,
 };
 use ballast_api::{BlockCount, PoolId, ReplicaId, ReplicaRole, VolumeId};
 use ballast_pool::{DeviceConfig, PoolError};
@@ -18,7 +19,9 @@ use tonic::{Request, Response, Status};
 
 use super::rebuild::detached;
 use super::status::{device_status, replica_status, wire_peer};
-use super::{change, description, group_snapshot, grow, history, integrity, retire, rewind, scrub, snapshots};
+use super::{
+    change, description, group_snapshot, grow, history, integrity, lost_blocks, retire, rewind, scrub, snapshots,
+};
 use crate::group::handover::Reason;
 use crate::group::member::{Member, MemberConfig, MemberError};
 use crate::group::members::{Members, Only};
@@ -149,6 +152,14 @@ impl PoolControl for ControlService {
         let (members, volume, keepers) = (self.members.clone(), volume_id(&replica.volume)?, group(request.keepers)?);
         let expected = (replica.replica != 0).then_some(ReplicaId(replica.replica));
         detached(async move { retire::retire(&members, volume, expected, keepers).await.map(|()| Empty {}) }).await
+    }
+
+    async fn repair_blocks(
+        &self,
+        request: Request<RepairBlocksRequest>,
+    ) -> Result<Response<RepairBlocksReply>, Status> {
+        let request = request.into_inner();
+        lost_blocks::repair(&*self.member_in(&request.pool, &request.volume)?, &request).await.map(Response::new)
     }
 
     async fn set_description(&self, request: Request<SetDescriptionRequest>) -> Result<Response<Empty>, Status> {
@@ -310,6 +321,9 @@ impl PoolControl for ControlService {
         report.storage_network = self.members.directory().storage_network_report();
         report.spare_bytes = Some(self.members.pool().spare_blocks().bytes());
         report.writable_bytes = Some(self.members.pool().writable_blocks().bytes());
+        let (own, stamp) = (self.members.pool().lasting_stamp(), report.stamp.insert(PoolStamp::default()));
+        (stamp.opening, stamp.batch) = (own.opening, own.batch);
+        report.dropped_writes = self.members.dropped_writes();
         Ok(Response::new(report))
     }
 
@@ -381,7 +395,7 @@ impl PoolRecovery for ControlService {
         match salvage.await.map_err(|error| Status::internal(error.to_string()))? {
             Ok(()) => Ok(Response::new(Empty {})),
             Err(error @ SalvageError::NotRunning) => Err(Status::not_found(error.to_string())),
-            Err(error @ (SalvageError::NotVoter | SalvageError::Unusable(_) | SalvageError::Generation(_))) => {
+            Err(error @ (SalvageError::NotMember | SalvageError::Unusable(_) | SalvageError::Generation(_))) => {
                 Err(Status::failed_precondition(error.to_string()))
             }
             Err(error) => Err(Status::internal(error.to_string())),

@@ -57,6 +57,7 @@ pub(super) fn report(member: &Member, status: &RewindStatus) -> Option<HistoryRe
     report.volume = member.volume().to_bytes();
     report.frozen = history.policy.is_frozen;
     report.shortened = member.recorder().is_shortened(history.policy.window, tokio::time::Instant::now());
+    report.before_wipe_s = history.before_wipe.map(|point| point.second.into());
     report.set_gap(gap(member, history.policy));
     report.trimmed_bytes = bytes_by_interval(&history, status.now_s, |activity| activity.trimmed);
     Some(report)

@@ -81,7 +81,7 @@ impl Integrity for IntegrityService {
         if !is_member && generation(request.vote.map_or(0, |vote| vote.term)) < member.generation() {
             return Err(Status::failed_precondition(Refusal::Salvaged.to_string()));
         }
-        Ok(Response::new(recovery::respond(&member)))
+        Ok(recovery::respond(&member))
     }
 
     async fn request_verification(&self, request: Request<MemberRef>) -> Result<Response<Accepted>, Status> {

@@ -14,6 +14,7 @@ mod group_snapshot;
 mod grow;
 mod history;
 mod integrity;
+mod lost_blocks;
 mod open;
 pub mod peer;
 pub mod process;

@@ -82,6 +82,7 @@ async fn handle(
     if let Some(entry) = receipt.and_then(|receipt| receipt.committed) {
         member.acknowledged().raise(log_id_from_wire(entry));
     }
+    member.doubt().note_target();
     if !needs_salvage(&member) && member.acknowledged().missing_from(member.store()).is_some() {
         // A follower or a deposed leader may lack the entry without harm.
         if !member.confirm_leadership().await {

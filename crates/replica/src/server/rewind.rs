@@ -11,12 +11,13 @@ use tonic::Status;
 use super::change::not_leader;
 use super::snapshots::{self, TIMEOUT, commit};
 use crate::group::member::Member;
-use crate::group::rewind::{before_write, history};
+use crate::group::rewind::{self, before_write, history};
 use crate::group::shedding;
 use crate::model::rewind::history::History;
 use crate::model::rewind::note::{Note, Policy};
+use crate::model::rewind::wipe;
 use crate::model::types::LeaderId;
-use crate::model::volume::{Command, Outcome, SnapshotNote};
+use crate::model::volume::{Command, Outcome};
 
 pub(super) async fn set_window(member: &Member, request: &RewindWindowRequest) -> Result<(), Status> {
     let (seconds, budget) = (request.window_s, request.budget_bytes);
@@ -49,6 +50,11 @@ pub(super) async fn freeze(member: &Member, is_frozen: bool) -> Result<(), Statu
         let _exclusive = member.recorder().changing.lock().await;
         let leader = snapshots::lead(member).await?;
         let policy = member.view().policy().unwrap_or_default();
+        // A release says that the recovery is finished.
+        if let Some(point) = member.view().before_wipe().filter(|_| !is_frozen) {
+            member.recorder().note_wipe_handled(member.directory().prober().clock().now().reading.second());
+            commit(member, Command::DropSnapshot { id: wipe::pin_id(point.id()) }, Some(leader)).await?;
+        }
         if policy.is_frozen == is_frozen {
             return Ok(());
         }
@@ -112,12 +118,9 @@ async fn pin(member: &Member, id: SnapshotId, request: &SnapshotAtRequest) -> Re
     let history = history(member).filter(|history| history.policy.window > 0);
     let history = history.ok_or_else(no_window)?;
     let point = history.find(request.time_s).ok_or_else(|| unavailable(&history, request.time_s))?.id();
-    let order: Vec<SnapshotId> = member.store().snapshots().iter().map(|info| info.id).collect();
-    let position = |id: SnapshotId| order.iter().position(|held| *held == id);
-    let after = known.iter().rfind(|(_, stored)| position(*stored).is_some_and(|at| Some(at) <= position(point)));
-    let name = Note::Pin { point, after: after.map(|(note, _)| note.id), name: &request.name }.encode();
+    let command = rewind::pin(member, point, id, &request.name, request.time_s);
     tracing::info!(volume = %member.volume(), snapshot = %id, time = format(request.time_s), "taking a snapshot of the past");
-    match commit(member, Command::Snapshot(SnapshotNote { id, name, taken_ms: request.time_s * 1000 }), leader).await? {
+    match commit(member, command, leader).await? {
         Outcome::Nothing => Err(Status::aborted("the volume's snapshots changed meanwhile; retry")),
         _ => Ok(()),
     }

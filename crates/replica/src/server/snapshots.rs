@@ -19,6 +19,7 @@ use crate::group::member::Member;
 use crate::group::rewind::before_write;
 use crate::model::rewind::note::RESERVED;
 use crate::model::rewind::point::Point;
+use crate::model::rewind::wipe;
 use crate::model::types::{Config, LeaderId};
 use crate::model::volume::{Command, Outcome, SnapshotNote};
 
@@ -39,7 +40,7 @@ pub(super) fn check_new(id: SnapshotId, name: &str) -> Result<(), Status> {
         let text = format!("a snapshot name must be 1 to {MAX_NAME_BYTES} bytes long, and must not start with a NUL");
         return Err(Status::invalid_argument(text));
     }
-    match Point::of(id) {
+    match Point::of(id).or(wipe::pinned_point(id)) {
         Some(_) => Err(Status::invalid_argument(format!("the snapshot id {id} is reserved; use a random one"))),
         None => Ok(()),
     }
@@ -152,7 +153,7 @@ pub(super) fn list(member: &Member, limit: usize) -> Vec<SnapshotStatus> {
             mapped_blocks: info.map_or(0, |info| info.mapped.0),
         }
     };
-    let all = member.view().stored_snapshots();
+    let all = member.view().listed_snapshots();
     let skipped = all.len().saturating_sub(limit);
     all.into_iter().skip(skipped).map(status).collect()
 }
@@ -164,5 +165,5 @@ pub(super) async fn usage(member: &Member) -> Result<Vec<SnapshotUsage>, Status>
     let usage = |(note, stored): (SnapshotNote, SnapshotId)| {
         Some(SnapshotUsage { snapshot: note.id.to_bytes(), unique_bytes: BlockCount(*unique.get(&stored)?).bytes() })
     };
-    Ok(member.view().stored_snapshots().into_iter().filter_map(usage).collect())
+    Ok(member.view().listed_snapshots().into_iter().filter_map(usage).collect())
 }

@@ -289,7 +289,7 @@ impl RaftLogStorage<Config> for LogStore {
     }
 
     async fn read_committed(&mut self) -> Result<Option<LogId>, io::Error> {
-        if self.replica.is_rebuilding() {
+        if self.replica.is_rebuilding() || self.replica.doubtful_from().is_some() {
             return Ok(self.replica.applied().as_ref().map(log_id_of));
         }
         // Entries applied before a restart were committed, even if the latest commit index was

@@ -7,9 +7,12 @@ use crate::model::recovery::Loss;
 use crate::model::types::{LogId, generation};
 
 /// The entries that the replica may have acknowledged but lacks. Clears the record once the log has
-/// regained them.
+/// regained them. A log with doubtful entries counts as an unknown loss, which keeps its member out of the group.
 pub(crate) fn loss_of(store: &Replica) -> Option<Loss> {
     let LostTail::Upto(mark) = store.lost_tail()? else { return Some(Loss::Unknown) };
+    if store.doubtful_from().is_some() {
+        return Some(Loss::Unknown);
+    }
     let durable = store.log_state().durable.and_then(|index| store.log_mark(index));
     if durable.as_ref().map(log_id_of) < Some(log_id_of(&mark)) {
         return Some(Loss::Upto(log_id_of(&mark)));

@@ -31,6 +31,8 @@ use super::raft_snapshot::{RebuildData, Snapshot};
 use crate::model::codec::{decode_full_state, encode_full_state, entry_of, log_id_of, mark_of};
 use crate::model::lag::Timeline;
 use crate::model::rewind::note::Policy;
+use crate::model::rewind::point::Point;
+use crate::model::rewind::wipe;
 use crate::model::term_ends::TermEnds;
 use crate::model::types::{Config, LogId, SnapshotMeta, StoredMembership};
 use crate::model::volume::{Command, Outcome, SnapshotNote, VolumeState};
@@ -95,10 +97,20 @@ impl VolumeView {
 
     /// The volume's snapshots, oldest first.
     pub fn snapshots(&self) -> Vec<SnapshotNote> {
-        self.stored_snapshots().into_iter().map(|(note, _)| note).collect()
+        self.listed_snapshots().into_iter().map(|(note, _)| note).collect()
     }
 
     /// Like [`Self::snapshots`], each with its [`Self::stored_id`].
+    pub(crate) fn listed_snapshots(&self) -> Vec<(SnapshotNote, SnapshotId)> {
+        self.stored_snapshots().into_iter().filter(|(note, _)| wipe::pinned_point(note.id).is_none()).collect()
+    }
+
+    /// The point that is pinned because a wipe followed it.
+    pub(crate) fn before_wipe(&self) -> Option<Point> {
+        self.versions().back()?.volume.snapshots.iter().find_map(|note| wipe::pinned_point(note.id))
+    }
+
+    /// [`Self::listed_snapshots`], and the pin of [`Self::before_wipe`].
     pub(crate) fn stored_snapshots(&self) -> Vec<(SnapshotNote, SnapshotId)> {
         self.versions().back().map(|newest| newest.volume.user_snapshots().collect()).unwrap_or_default()
     }

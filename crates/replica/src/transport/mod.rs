@@ -2,6 +2,7 @@
 //!
 //! Two streams for each pair of pools and each direction carry the Raft messages of all groups.
 
+pub(crate) mod audit;
 pub(crate) mod clock;
 pub mod directory;
 mod lane;

@@ -205,6 +205,10 @@ impl Prober {
         self.state().read_errors.record(Instant::now());
     }
 
+    pub(crate) fn note_reversion(&self) {
+        self.state().reverted_at = Some(Instant::now());
+    }
+
     pub(crate) fn was_reverted(&self) -> bool {
         self.state().reverted_at.is_some_and(|at| at.elapsed() < REVERSION_LIFETIME)
     }
@@ -253,7 +257,7 @@ impl Prober {
         }
         let (Some(pool), Some((opening, batch))) = (self.pool(), probe.seen) else { return Ok(()) };
         if pool.check_stamp(Stamp::new(opening, batch)).await? {
-            self.state().reverted_at = Some(Instant::now());
+            self.note_reversion();
             tracing::error!(
                 seen_by = %probe.pool(),
                 "this pool has lost writes that it had acknowledged: its disks were reverted or copied; its replicas will be repaired"

@@ -22,7 +22,7 @@ use ballast_api::replica::{CopyRequest, PositionRequest, VersionRequest};
 use ballast_api::{BLOCK_SIZE, BlockCount, Lba, protocol};
 use ballast_pool::{BlockData, BlockVersion, PoolError, Replica};
 use bytes::Bytes;
-use futures_util::stream::{FuturesUnordered, StreamExt};
+use futures_util::stream::{self, FuturesUnordered, StreamExt};
 use tonic::Code;
 use tonic::transport::Channel;
 
@@ -40,6 +40,7 @@ const READ_RETRIES_MS: [u64; 3] = [100, 400, 1500];
 const MAX_RETRIED: usize = 16;
 /// The most repairs for one read: several times the blocks of the largest.
 const MAX_REPAIRS: usize = 2048;
+const PARALLEL_FETCHES: usize = 32;
 
 /// A replica's response to the request for a block.
 enum Fetched {
@@ -182,6 +183,36 @@ pub(crate) async fn secure(
     }
     let is_lost = !damaged.is_empty() && absent == damaged.len() * leaving.len();
     Ok(if is_lost { Secured::Lost } else { Secured::Missing })
+}
+
+/// Repairs the blocks of an unapplied entry from `others`. Returns those that stay damaged, and whether all of `others`
+/// certainly lack them. Unlike [`repair`], it records no damage, because the entry may yet be dropped.
+pub(crate) async fn repair_entry(
+    store: &Replica,
+    others: &[Arc<Link>],
+    index: u64,
+) -> Result<(Vec<BlockVersion>, bool), PoolError> {
+    let repair_one = |version: BlockVersion| async move {
+        let mut fetches: FuturesUnordered<_> = others.iter().map(|link| fetch_in_time(store, link, &version)).collect();
+        let mut is_absent = true;
+        while let Some(response) = fetches.next().await {
+            match response {
+                Some(Fetched::Copy(payload))
+                    if store.repair_version(version.clone(), payload.clone()).await.is_ok() =>
+                {
+                    tracing::warn!(volume = %store.volume(), lba = version.lba().0, index, "log entry repaired from another replica");
+                    return None;
+                }
+                Some(Fetched::Absent) => {}
+                _ => is_absent = false,
+            }
+        }
+        drop(fetches);
+        Some((version, is_absent))
+    };
+    let repairs = stream::iter(store.damaged_in_entry(index).await?).map(repair_one).buffered(PARALLEL_FETCHES);
+    let (missing, absent): (Vec<_>, Vec<_>) = repairs.collect::<Vec<_>>().await.into_iter().flatten().unzip();
+    Ok((missing, !absent.contains(&false)))
 }
 
 /// The first intact copy that arrives, and its sender's address. Members that time out are removed

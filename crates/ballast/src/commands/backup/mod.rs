@@ -8,6 +8,7 @@ mod list;
 mod local;
 mod plan;
 mod progress;
+mod repair;
 mod restore;
 mod revert;
 mod ship;
@@ -38,6 +39,7 @@ pub(super) fn run(args: BackupArgs) -> anyhow::Result<()> {
         BackupCommand::List(args) => runtime()?.block_on(list::run(args)),
         BackupCommand::Verify(args) => runtime()?.block_on(verify::run(args)),
         BackupCommand::Restore(args) => runtime()?.block_on(restore::run(args)),
+        BackupCommand::Repair(args) => run_within(args.dir.clone(), repair::run(args)),
         BackupCommand::Delete(args) => runtime()?.block_on(delete_and_forget(args)),
         BackupCommand::Ship(args) => run_within(args.dir.clone(), ship::ship(args)),
         BackupCommand::Unship(args) => run_within(args.dir.clone(), ship::unship(args)),

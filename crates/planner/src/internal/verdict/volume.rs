@@ -258,6 +258,8 @@ struct Counts {
     current: usize,
     voters: usize,
     wanted: usize,
+    /// Whether a voter with data is being rebuilt, which may have emptied it.
+    is_voter_rebuilding: bool,
 }
 
 impl Counts {
@@ -276,6 +278,7 @@ impl Counts {
             current: current.iter().filter(|replica| !replica.is_witness()).count(),
             voters: voters - witnesses,
             wanted: observed.wanted.max(voters - witnesses),
+            is_voter_rebuilding: group.voters().any(|it| it.snapshot.is_some() && !ReplicaId(it.replica).is_witness()),
         }
     }
 
@@ -285,6 +288,10 @@ impl Counts {
             None
         } else if current >= wanted {
             Some((Cause::WitnessMissing, String::from("the witness is unavailable or behind")))
+        } else if *current == 1 && self.is_voter_rebuilding {
+            let text =
+                format!("1 of {wanted} replicas are healthy, and it has the only complete copy until a rebuild ends");
+            Some((Cause::ReplicasMissing, text))
         } else {
             Some((Cause::ReplicasMissing, format!("{current} of {wanted} replicas are healthy")))
         }

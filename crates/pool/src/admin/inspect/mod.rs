@@ -20,7 +20,7 @@ use crate::format::label::{LABEL_OFFSETS, Label};
 use crate::format::lineage::{Snapshot, Visibility};
 use crate::format::superblock::Superblock;
 use crate::meta::MetaStore;
-use crate::state::{Kind, ReplicaState};
+use crate::state::{DamagedTails, Kind, ReplicaState};
 use crate::types::{OpenOptions, SideState, SideStats};
 
 /// The first byte of each kind of key in the metadata store (`format/root.rs`), and its description.
@@ -66,7 +66,7 @@ pub fn inspect_on(devices: Vec<Arc<dyn Device>>, verify: bool) -> Result<Inspect
         members.devices[0].read_at(offset, &mut block).ok()?;
         Label::version_of(&block)
     });
-    let engine = open(overlays, OpenOptions { manual: true, ..OpenOptions::default() })?;
+    let engine = open(overlays, OpenOptions { manual: true, ..OpenOptions::default() }, DamagedTails::Cut)?;
     let state = engine.state();
     let check = check(&state, &*engine.meta, &engine.devices, verify)?;
     let mut replicas: Vec<ReplicaReport> = state.replicas().values().map(report).collect();

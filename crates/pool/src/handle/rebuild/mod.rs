@@ -10,6 +10,8 @@
 //! ends with a mixture of states, none older than the start of the last pass. Replaying the log
 //! from there makes it exact, provided that no snapshot or rollback falls into the pass.
 //!
+//! A clone that has to start empty starts from its origin instead, if the receiver's pool has that snapshot.
+//!
 //! Checkpoints store the segments together with the map, so any current replica can resume.
 
 mod plan;
@@ -19,7 +21,7 @@ mod tracking;
 
 use std::ops::Range;
 
-use ballast_api::BlockCount;
+use ballast_api::{BlockCount, SnapshotId, VolumeId};
 use bytes::Bytes;
 
 use crate::error::PoolError;
@@ -45,6 +47,18 @@ pub struct Offer {
     pub bookmarks: Vec<u64>,
     /// No later entry has rolled the volume back.
     pub rolled_back: u64,
+}
+
+/// The snapshot whose blocks a source shares as a clone. A source that names it need not send those.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct SharedOrigin {
+    /// The snapshot's volume.
+    pub volume: VolumeId,
+    /// The snapshot.
+    pub snapshot: SnapshotId,
+    /// The part of [`Offer::blocks`] that is shared.
+    pub blocks: u64,
 }
 
 /// What the receiver needs from a pass.

@@ -13,7 +13,7 @@ pub(super) fn next_pass(offer: &Offer, own: &History, segments: &[Segment], newe
     let snapshots = &offer.history.snapshots;
     let held: HashSet<_> = own.snapshots.iter().map(|held| (held.mark.index, held.mark.tag)).collect();
     let view = snapshots.iter().take_while(|info| held.contains(&(info.mark.index, info.mark.tag))).count();
-    let in_order = segments.iter().all(|segment| segment.index <= offer.index_of(view));
+    let in_order = segments.iter().all(|segment| segment.is_origin() || segment.index <= offer.index_of(view));
     (related && in_order && is_tracked(segments, offer.exact_after, &offer.bookmarks))
         .then(|| Request { view, segments: segments.to_vec() })
 }

@@ -13,7 +13,7 @@ use ballast_api::BLOCK_SIZE;
 use bytes::Bytes;
 
 use super::plan::next_pass;
-use super::{Offer, Piece, RebuildError, Request, Segment};
+use super::{Offer, Piece, RebuildError, Request, Segment, SharedOrigin};
 use crate::blockmap::HEAD;
 use crate::engine::{Engine, backpressure, checkpoint, commit, paging};
 use crate::error::{PoolError, Result};
@@ -27,13 +27,6 @@ use crate::types::{LogMark, MAX_RECORD_BLOCKS, SnapshotInfo};
 
 /// Holes that touch more leaves than this are matched with a listing of the leaves that exist.
 const FEW_LEAVES: usize = 512;
-
-/// Whether a pass may start by emptying the replica.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Contents {
-    Kept,
-    Expendable,
-}
 
 /// The receiving end of one pass. Starting another pass invalidates it.
 #[derive(Debug)]
@@ -52,18 +45,27 @@ impl Receiver {
     /// Marks `replica` as being rebuilt, durably, and chooses the next pass. If the pool cannot
     /// hold the result, nothing is changed.
     pub async fn begin(replica: &Replica, offer: Offer) -> Result<(Self, Request), RebuildError> {
-        Self::start(replica, offer, Contents::Expendable).await
+        Self::begin_beside(replica, offer, None, false).await
     }
 
     /// Like [`Self::begin`], but changes nothing and fails with [`RebuildError::NotInPlace`] if the replica
     /// holds blocks and would have to start empty. One of them may be a last good copy.
     pub async fn begin_in_place(replica: &Replica, offer: Offer) -> Result<(Self, Request), RebuildError> {
-        Self::start(replica, offer, Contents::Kept).await
+        Self::begin_beside(replica, offer, None, true).await
     }
 
-    async fn start(replica: &Replica, offer: Offer, contents: Contents) -> Result<(Self, Request), RebuildError> {
+    /// [`Self::begin`] or [`Self::begin_in_place`], for a replica that may share the blocks of its `origin`.
+    #[doc(hidden)]
+    pub async fn begin_beside(
+        replica: &Replica,
+        offer: Offer,
+        origin: Option<SharedOrigin>,
+        in_place: bool,
+    ) -> Result<(Self, Request), RebuildError> {
         let engine = replica.pool().engine();
-        let (mut pass, request) = freeze(&mut engine.state(), replica, &offer, contents)?;
+        // The origin's map may be what is damaged, and a rebuild must get past that.
+        let origin = origin.filter(|_| replica.corrupt_map().is_none());
+        let (mut pass, mut request) = freeze(&mut engine.state(), replica, (&offer, origin), in_place)?;
         // A rewind window makes thousands of passes, which cannot each wait for a checkpoint.
         if request.is_none() || replica.with_state(ReplicaState::continues_rebuild) != Some(true) {
             // Afterwards no journal record that changes this map is ever replayed.
@@ -75,7 +77,13 @@ impl Receiver {
         }
         if request.is_none() {
             let base = offer.history.base;
-            pass = pass.moved_to(change_durably(engine, move |state| state.move_to_empty(pass, base)).await?);
+            let empty = move |state: &mut State| {
+                let origin = origin.and_then(|origin| state.find_origin(origin.volume, origin.snapshot, base));
+                state.move_to_empty(pass, base, origin)
+            };
+            pass = pass.moved_to(change_durably(engine, empty).await?);
+            let segments = replica.with_state(|rs| rs.changes().rebuild.clone()).flatten().unwrap_or_default();
+            request = Some(Request { view: 0, segments });
         }
         engine.state().adopt_source(pass, offer.capacity.0, offer.rolled_back, &offer.history)?;
         replica.request_checkpoint();
@@ -121,7 +129,9 @@ impl Receiver {
     fn check(&self, piece: &Piece) -> Result<()> {
         let Piece { range, holes, blocks, payload, .. } = piece;
         let inside = range.start..range.end.min(self.replica.config().blocks.0);
+        let is_own = |rs: &ReplicaState| blocks.iter().all(|block| !rs.map().lineage().is_inherited(block.birth));
         let well_formed = range.start == self.next
+            && self.replica.with_state(is_own) != Some(false)
             && !range.is_empty()
             && (range.end == u64::MAX || range.end.is_multiple_of(LEAF_BLOCKS))
             && payload.len() == blocks.len() * BLOCK_SIZE
@@ -156,8 +166,8 @@ impl Replica {
 fn freeze(
     state: &mut State,
     replica: &Replica,
-    offer: &Offer,
-    contents: Contents,
+    (offer, origin): (&Offer, Option<SharedOrigin>),
+    in_place: bool,
 ) -> Result<(PassId, Option<Request>), RebuildError> {
     state.check()?;
     let slot = state.replicas().slot_of(replica.volume())?;
@@ -181,13 +191,18 @@ fn freeze(
     let newest = rs.changes().newest.max(rs.applied_index().unwrap_or(0));
     // Without a segment, the map may still be the one that a crash kept from being emptied.
     let usable = segments.as_ref().filter(|segments| !segments.is_empty() && rs.map_fault().is_none());
+    // A source that names no origin would send the shared blocks too.
+    let usable = usable.filter(|segments| origin.is_some() || !segments.iter().any(Segment::is_origin));
     let request = usable.and_then(|segments| next_pass(offer, &own, segments, newest));
 
     let lost = if request.is_some() { 0 } else { rs.map().lineage().inherited };
-    let needed = offer.blocks.saturating_sub(rs.map().mapped() + rs.map().lineage().held + rs.log().log_only() - lost);
+    let is_shared = |it: &SharedOrigin| state.find_origin(it.volume, it.snapshot, offer.history.base).is_some();
+    let shared = origin.filter(|origin| request.is_none() && is_shared(origin)).map_or(0, |origin| origin.blocks);
+    let present = rs.map().mapped() + rs.map().lineage().held + rs.log().log_only() - lost + shared;
+    let needed = offer.blocks.saturating_sub(present);
     let holds_blocks = rs.map().mapped() + rs.map().lineage().held > 0;
     state.unpromised_availability(needed)?;
-    if request.is_none() && holds_blocks && contents == Contents::Kept {
+    if request.is_none() && holds_blocks && in_place {
         return Err(RebuildError::NotInPlace);
     }
 

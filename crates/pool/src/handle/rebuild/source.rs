@@ -9,7 +9,7 @@ use bytes::Bytes;
 use futures_util::future::try_join_all;
 
 use super::plan::is_tracked;
-use super::{ChangedBlock, Offer, Piece, RebuildError, Request, Segment};
+use super::{ChangedBlock, Offer, Piece, RebuildError, Request, Segment, SharedOrigin};
 use crate::blockmap::HEAD;
 use crate::engine::{Engine, paging};
 use crate::error::{PoolError, Result, unless_damaged};
@@ -110,6 +110,13 @@ impl Source {
         &self.offer
     }
 
+    /// The input for [`super::Receiver::begin_beside`].
+    #[doc(hidden)]
+    pub fn shared_origin(&self) -> Option<SharedOrigin> {
+        let (volume, snapshot) = self.replica.origin()?;
+        Some(SharedOrigin { volume, snapshot, blocks: self.replica.usage().inherited })
+    }
+
     /// The state that was last given to [`Replica::apply`].
     pub fn state(&self) -> &Bytes {
         &self.state
@@ -158,7 +165,7 @@ impl Source {
     /// The leaves that changed between a snapshot that all of the receiver has reached and the view of
     /// generation `until`. `None` if there is no such snapshot, or if its lists are damaged.
     async fn changed_leaves(&self, segments: &[Segment], until: u32) -> Result<Option<BTreeSet<u64>>> {
-        let is_whole = segments.last().is_some_and(|last| last.end == u64::MAX);
+        let is_whole = segments.last().is_some_and(|last| last.end == u64::MAX && !last.is_origin());
         let Some(reached) = segments.iter().map(|segment| segment.index).min().filter(|_| is_whole) else {
             return Ok(None);
         };
@@ -306,7 +313,7 @@ impl Scan {
             }
             // Segments end where pieces do, between leaves.
             let known =
-                self.segments.iter().find(|segment| start < segment.end).map(|segment| self.base + segment.index);
+                self.segments.iter().find(|segment| start < segment.end).and_then(|segment| segment.birth(self.base));
             let (_, leaf) = paging::view_leaf(engine, self.slot, self.generation, *number)?;
             if self.is_partial {
                 after_mapped = start;

@@ -11,16 +11,26 @@ pub(crate) struct DamageState {
     /// The error with which a part of the map could not be read. It is not stored, but the first block of a
     /// damaged leaf is in the list of damaged blocks, whose next review finds the error again.
     corrupt_map: Option<String>,
+    /// The first entry whose payload may be torn. It is not stored; see [`crate::Replica::doubtful_from`].
+    doubtful_from: Option<u64>,
 }
 
 impl DamageState {
     /// For a replica that was loaded from a checkpoint.
     pub(super) fn restore(integrity: Integrity) -> Self {
-        Self { integrity, corrupt_map: None }
+        Self { integrity, ..Self::default() }
     }
 
     pub(super) fn integrity(&self) -> &Integrity {
         &self.integrity
+    }
+
+    pub(super) fn doubtful_from(&self) -> Option<u64> {
+        self.doubtful_from
+    }
+
+    pub(super) fn doubt(&mut self, from: Option<u64>) {
+        self.doubtful_from = from;
     }
 
     pub(super) fn map_fault(&self) -> Option<String> {

@@ -152,6 +152,10 @@ impl ReplicaState {
         self.damage.integrity()
     }
 
+    pub(crate) fn doubtful_from(&self) -> Option<u64> {
+        self.damage.doubtful_from()
+    }
+
     pub(crate) fn entry(&self, index: u64) -> Option<&Entry> {
         self.log.entry(index)
     }
@@ -284,6 +288,10 @@ impl ReplicaState {
 
     pub(crate) fn mark_diverged(&mut self, index: u64) {
         self.damage.mark_diverged(index);
+    }
+
+    pub(crate) fn end_doubt(&mut self) {
+        self.damage.doubt(None);
     }
 
     pub(crate) fn clear_fork(&mut self) {

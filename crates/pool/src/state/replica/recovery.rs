@@ -9,6 +9,8 @@ use crate::format::changes::Changes;
 use crate::format::integrity::LostTail;
 use crate::format::lineage::Visibility;
 use crate::format::root::{ReplicaRecord, SlotKind};
+use crate::planted::PoolBug;
+use crate::state::DamagedTails;
 use crate::types::LogMark;
 
 /// A log that was never purged starts at index 0 or 1.
@@ -103,13 +105,17 @@ impl ReplicaState {
         self.mark_dirty();
     }
 
-    /// Drops the entries from `index` on, whose payload is damaged, and records the loss.
-    pub(in crate::state) fn cut_tail(&mut self, index: u64, frees: &mut Vec<u64>) {
+    /// Records that the entries from `index` on, whose payload is damaged, may be lost.
+    pub(in crate::state) fn record_damaged_tail(&mut self, index: u64, tails: DamagedTails, frees: &mut Vec<u64>) {
         let Some(last) = self.last().filter(|_| self.entry(index).is_some()) else { return };
         let volume = self.volume;
         tracing::warn!(%volume, from = index, to = last.index, "log entries of the last batch are torn or corrupt");
-        self.drop_after(index.checked_sub(1), frees);
-        self.log.uncommit_from(index);
+        if tails == DamagedTails::Keep && !PoolBug::ForgottenTail.is_planted() {
+            self.damage.doubt(Some(index));
+        } else {
+            self.drop_after(index.checked_sub(1), frees);
+            self.log.uncommit_from(index);
+        }
         self.lose_tail(LostTail::Upto(last));
     }
 

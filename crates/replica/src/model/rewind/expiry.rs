@@ -14,7 +14,7 @@ const MAX_BATCH_SECONDS: u32 = 30;
 /// The most points to delete in one step.
 const MAX_DELETIONS: usize = 2048;
 /// A *wipe* displaces half of the volume's data within this many seconds.
-const WIPE_SECONDS: u32 = 60;
+pub(super) const WIPE_SECONDS: u32 = 60;
 /// Frozen history stops growing with this pause, under which older pools keep their points too.
 const FROZEN_PAUSE: RewindPause = RewindPause::Rebuild;
 

@@ -46,11 +46,13 @@ pub(crate) struct History {
     pub(crate) mapped: u64,
     /// Since the newest point.
     pub(crate) latest: Counts,
+    /// The point that is pinned because a wipe followed it. Its own second is offered whatever its age.
+    pub(crate) before_wipe: Option<Point>,
 }
 
 impl History {
     /// For each point, what happened before the next one, and the blocks that were mapped afterwards.
-    fn changes(&self) -> impl Iterator<Item = (&Held, (Counts, u64))> {
+    pub(super) fn changes(&self) -> impl Iterator<Item = (&Held, (Counts, u64))> {
         let counts = |point: Point| Counts { written: point.written.blocks(), displaced: point.displaced.blocks() };
         let next = self.points.iter().skip(1).map(move |next| (counts(next.point), next.mapped));
         self.points.iter().zip(next.chain([(self.latest, self.mapped)]))
@@ -110,6 +112,12 @@ impl History {
             seconds.start = seconds.start.max(seconds.end.saturating_sub(reach));
         }
         claims.retain(|(seconds, _)| !seconds.is_empty());
+        if let Some(point) = self.before_wipe {
+            let second = u64::from(point.second);
+            if claims.iter().all(|(seconds, _)| !seconds.contains(&second)) {
+                claims.insert(0, (second..second + 1, Some(point)));
+            }
+        }
         claims
     }
 
@@ -153,7 +161,8 @@ impl History {
             Held { point, is_pinned: false, age: 1000_u32.saturating_sub(second), mapped: blocks }
         };
         let (policy, points) = (Policy { window: 100, ..Policy::default() }, seconds.into_iter().map(held).collect());
-        Self { policy, points, unchanged_until: Some(1000), blocks, mapped: blocks, latest: Counts::default() }
+        let latest = Counts::default();
+        Self { policy, points, unchanged_until: Some(1000), blocks, mapped: blocks, latest, before_wipe: None }
     }
 }
 

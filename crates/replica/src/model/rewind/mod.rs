@@ -9,3 +9,4 @@ pub(crate) mod note;
 pub(crate) mod point;
 pub(crate) mod recording;
 pub(crate) mod space;
+pub(crate) mod wipe;

@@ -8,7 +8,7 @@ use openraft::raft::{AppendEntriesRequest, AppendError};
 use tokio::sync::Mutex;
 use tonic::Status;
 
-use super::wire::{IN_PLACE, NEXT_VIEW, NOT_IN_PLACE, decode_offer, decode_piece, encode_shortfall};
+use super::wire::{IN_PLACE, NEXT_VIEW, NOT_IN_PLACE, decode_offer, decode_origin, decode_piece, encode_shortfall};
 use crate::model::codec::{decode_full_state, log_id_from_wire, log_id_of, vote_from_wire, vote_to_wire};
 use crate::model::term_ends::TermEnds;
 use crate::model::types::{LogId, SnapshotMeta, Vote};
@@ -67,7 +67,7 @@ impl Incoming {
         store: &Replica,
         request: tonic::Request<BeginPassRequest>,
     ) -> Result<BeginPassReply, Status> {
-        let in_place = request.metadata().contains_key(IN_PLACE);
+        let (in_place, origin) = (request.metadata().contains_key(IN_PLACE), decode_origin(request.metadata()));
         let request = request.into_inner();
         let (offer, header) = decode_offer(&request).zip(request.source).ok_or_else(malformed)?;
         let vote = vote_from_wire(header.vote).map_err(|_| malformed())?;
@@ -104,8 +104,7 @@ impl Incoming {
         }
 
         let meta = SnapshotMeta { last_log_id: Some(log_id_of(&offer.applied)), last_membership };
-        let begun =
-            if in_place { Receiver::begin_in_place(store, offer).await } else { Receiver::begin(store, offer).await };
+        let begun = Receiver::begin_beside(store, offer, origin, in_place).await;
         let (receiver, wanted) = begun.map_err(|error| match error {
             RebuildError::Pool(PoolError::NoSpace { .. }) if volume.policy().is_some_and(|policy| policy.is_frozen) => {
                 Status::failed_precondition(

@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ballast_api::replica::rebuild_client::RebuildClient;
-use ballast_api::replica::{BeginPassRequest, PositionRequest, SnapshotHeader, WritePieceRequest};
-use ballast_api::{BLOCK_SIZE, Lba, SnapshotId, protocol};
+use ballast_api::replica::{AuditResult, BeginPassRequest, PositionRequest, SnapshotHeader, WritePieceRequest};
+use ballast_api::{BLOCK_SIZE, Lba, PoolId, ReplicaId, SnapshotId, protocol};
 use ballast_pool::rebuild::{Offer, Pass, Piece, RebuildError, Request, Segment, Source};
 use ballast_pool::{PoolError, Replica, is_lost_block};
 use bytes::Bytes;
@@ -15,10 +15,11 @@ use tonic::metadata::MetadataValue;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
-use super::wire::{IN_PLACE, NEXT_VIEW, NOT_IN_PLACE, decode_shortfall, encode_offer, encode_piece};
-use crate::model::codec::{log_id_to_wire, vote_from_wire, vote_to_wire};
+use super::wire::{IN_PLACE, NEXT_VIEW, NOT_IN_PLACE, decode_shortfall, encode_offer, encode_origin, encode_piece};
+use crate::model::codec::{log_id_of, log_id_to_wire, vote_from_wire, vote_to_wire};
 use crate::model::types::{LogId, Vote};
 use crate::rebuild::transfers::Transfer;
+use crate::transport::audit;
 use crate::transport::directory::Directory;
 use crate::transport::link::Link;
 use crate::transport::repair::{Secured, repair, secure};
@@ -75,8 +76,12 @@ pub(crate) struct Rebuild<'a> {
     pub needed: Option<LogId>,
     /// The address and CRC of a block that stopped an earlier attempt with [`Error::LastCopy`].
     pub obstacle: Option<(Lba, u32)>,
-    /// Whether to fail with [`Error::SecondCopy`] instead of emptying a consistent receiver.
-    pub is_second_copy: bool,
+    /// The voters with data, apart from the sender and the receiver.
+    pub others: Vec<(ReplicaId, PoolId)>,
+    /// The receiver's pool.
+    pub pool: PoolId,
+    /// Whether to fail with [`Error::SecondCopy`] instead of emptying a consistent receiver that no third copy covers.
+    pub spares_second_copy: bool,
     /// Bytes per second; 0 is no limit.
     pub rate: u64,
     /// Called with the number of blocks in each delivered piece.
@@ -105,6 +110,7 @@ impl Rebuild<'_> {
             let is_collecting = self.replica.gc_progress().is_some() || self.replica.gc_awaits_purge();
             let (source, id) = (Source::new(self.replica)?, SnapshotId::random().to_bytes());
             let mut request = tonic::Request::new(self.offer(&source, id.clone()));
+            source.shared_origin().into_iter().for_each(|origin| encode_origin(request.metadata_mut(), origin));
             // A check of the leader's blocks covers only the pass that follows it.
             let in_place = !std::mem::take(&mut may_empty);
             if in_place {
@@ -114,8 +120,14 @@ impl Rebuild<'_> {
                 Err(status) if in_place && status.code() == NOT_IN_PLACE => {
                     drop(source);
                     let position = PositionRequest { volume: volume.clone(), to };
-                    if self.is_second_copy && !within_timeout(client.position(position)).await?.get_ref().rebuilding {
-                        return Err(Error::SecondCopy);
+                    if !within_timeout(client.position(position)).await?.get_ref().rebuilding
+                        && !self.has_third_copy().await
+                    {
+                        if self.spares_second_copy {
+                            return Err(Error::SecondCopy);
+                        }
+                        let volume = self.replica.volume();
+                        tracing::warn!(%volume, replica = to, "the second copy cannot be kept during its rebuild, and is emptied");
                     }
                     self.repair_all().await?;
                     may_empty = true;
@@ -184,6 +196,24 @@ impl Rebuild<'_> {
                 }
             }
         }
+    }
+
+    /// Whether another replica has passed an audit that covers the receiver's blocks.
+    async fn has_third_copy(&self) -> bool {
+        let leaving = [(self.transfer.to(), self.pool)];
+        let entry = self.replica.log_state().purged.as_ref().map(log_id_of);
+        for &(keeper, pool) in self.others.iter().filter(|(_, pool)| !self.directory.is_silent(*pool)) {
+            let request = audit::request(self.replica.volume(), keeper, &leaving, entry);
+            // Each call waits for the audit for a while, and an audit ends by itself.
+            loop {
+                match audit::call(self.directory, pool, request.clone()).await.map(|reply| reply.result()) {
+                    Some(AuditResult::Complete) => return true,
+                    Some(AuditResult::Running) => {}
+                    _ => break,
+                }
+            }
+        }
+        false
     }
 
     fn is_receiver_old(&self) -> bool {

@@ -1,9 +1,10 @@
 //! Conversions between the pool's rebuild types and `proto/rebuild.proto`.
 
-use ballast_api::BlockCount;
 use ballast_api::replica::{BeginPassRequest, RebuildBlock, SnapshotHeader, WritePieceRequest};
+use ballast_api::{BlockCount, SnapshotId, VolumeId};
 use ballast_pool::History;
-use ballast_pool::rebuild::{ChangedBlock, Offer, Piece};
+use ballast_pool::rebuild::{ChangedBlock, Offer, Piece, SharedOrigin};
+use tonic::metadata::{MetadataMap, MetadataValue};
 
 use crate::model::codec::{log_id_from_wire, log_id_of, log_id_to_wire, mark_of};
 use crate::rebuild::full::receive::snapshot_from_wire;
@@ -18,6 +19,22 @@ pub(super) const NOT_IN_PLACE: tonic::Code = tonic::Code::AlreadyExists;
 /// Metadata of the first `WritePiece` of a pass that needs no new offer: the position of its snapshot. A
 /// receiver that supports this has the key in its response to `BeginPass`.
 pub(super) const NEXT_VIEW: &str = "ballast-next-view";
+
+/// Metadata of `BeginPass`: a [`SharedOrigin`]. It also shows that the sender can leave those blocks out.
+const ORIGIN: &str = "ballast-origin-bin";
+
+pub(super) fn encode_origin(metadata: &mut MetadataMap, origin: SharedOrigin) {
+    let fields = [&origin.volume.as_bytes()[..], origin.snapshot.as_bytes(), &origin.blocks.to_le_bytes()];
+    metadata.insert_bin(ORIGIN, MetadataValue::from_bytes(&fields.concat()));
+}
+
+pub(super) fn decode_origin(metadata: &MetadataMap) -> Option<SharedOrigin> {
+    let bytes = metadata.get_bin(ORIGIN)?.to_bytes().ok()?;
+    let (volume, rest) = bytes.split_first_chunk()?;
+    let (snapshot, blocks) = rest.split_first_chunk()?;
+    let blocks = u64::from_le_bytes(*blocks.first_chunk()?);
+    Some(SharedOrigin { volume: VolumeId::from_bytes(*volume), snapshot: SnapshotId::from_bytes(*snapshot), blocks })
+}
 
 /// Metadata of a refusal of `BeginPass`: the fields of a [`Shortfall`].
 const LEAST: &str = "ballast-shortfall-least";

@@ -107,14 +107,10 @@ impl Client {
         let delivered = &|blocks| network.pacer.delivered(self.to, blocks, false);
         let obstacle = self.obstacle.take();
         let membership = &snapshot.meta.last_membership;
-        let has_third_copy = membership.voter_ids().any(|id| {
-            let pool = membership.membership().get_node(&id).map(|node| node.pool);
-            let responds = |pool| directory.link(pool).is_ok_and(|link| !link.health().is_silent());
-            !ReplicaId(id).is_witness()
-                && ![self.to.0, vote.leader_id.node_id].contains(&id)
-                && pool.is_some_and(responds)
-        });
-        let is_second_copy = !has_third_copy && self.attempts_beside < MAX_ATTEMPTS_BESIDE;
+        let mut others = Vec::from_iter(membership.nodes().map(|(id, node)| (ReplicaId(*id), node.pool)));
+        others.retain(|(id, _)| membership.voter_ids().any(|voter| voter == id.0) && !id.is_witness());
+        others.retain(|(id, _)| ![self.to.0, vote.leader_id.node_id].contains(&id.0));
+        let spares_second_copy = self.attempts_beside < MAX_ATTEMPTS_BESIDE;
         let rebuild = Rebuild {
             replica,
             directory,
@@ -124,14 +120,16 @@ impl Client {
             vote,
             needed,
             obstacle,
-            is_second_copy,
+            others,
+            pool: self.pool,
+            spares_second_copy,
             rate,
             delivered,
         };
         let result = match rebuild.run().await {
             Err(delta::Error::SecondCopy) => self.send_whole(link, &transfer, vote, snapshot).await,
             result => {
-                if result.is_ok() || !is_second_copy {
+                if result.is_ok() || !spares_second_copy {
                     transfer.abandon_round();
                 }
                 result.map_err(Error::from)
