@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # The long runs, in seven parts:
 #   fresh          2,000 simulator seeds from a random start, 400 more with a rewind window, and 400 of lost copies
-#   simulation     all simulator tests, with seeds 0 to 9,999 in each of those three kinds
+#   simulation     all simulator tests, with seeds 0 to 9,999 in each of those three kinds, and the whole damage matrix
 #   seeds          the model, crash, corruption and fuzz tests with many more cases than tests/run.sh uses
 #   file_systems   ext4 and xfs on volumes whose target and pools are killed, for half an hour
 #   database       the same with MariaDB
@@ -35,7 +35,7 @@ for name in "$@"; do
     SIM_FIRST=$first SIM_SEEDS=$((${SIM_SEEDS:-2000} / 5)) simulate rewinds_match
     SIM_FIRST=$first SIM_SEEDS=$((${SIM_SEEDS:-2000} / 5)) simulate the_last_good_copy
   elif [ "$name" = simulation ]; then
-    SIM_SEEDS=${SIM_SEEDS:-10000} simulate
+    SIM_STRIDE=1 SIM_SEEDS=${SIM_SEEDS:-10000} simulate
   elif [ "$name" = seeds ]; then
     # Unlike `cargo test`, nextest does not leave a core idle until the longest test of each program has ended.
     # The compliance tests have no seeds, and read the manual.

@@ -18,12 +18,17 @@ use ballast_tests::runner::{Outcome, Test, TestResult};
 use ballast_tests::{skip_if, tools};
 use serde_json::Value;
 
-use crate::support::{ballast, io, no_qemu, plug_in, replica, unplug, wait_converged};
+use crate::support::{
+    ballast, expect_patterns, io, no_qemu, plug_in, pool_with, replica, start, unplug, wait_converged, wait_status,
+};
 
 pub(crate) const TESTS: &[Test] = &[
     ("a_group_works_under_an_old_leader", || works_under(Version::Old)),
     ("a_group_works_under_a_new_leader", || works_under(Version::New)),
+    ("the_release_opens_what_this_version_wrote", the_release_opens_what_this_version_wrote),
 ];
+
+const NO_RELEASE: &str = "OLD_BALLAST is not set; run tests/mixed-versions.sh";
 
 /// More commands than can be in flight.
 const PROGRESS: u64 = 200;
@@ -44,9 +49,7 @@ fn version_of(pool: &str) -> Version {
 
 fn works_under(leader: Version) -> TestResult {
     skip_if!(tools::missing_for_own().or_else(no_qemu));
-    let Some(old) = std::env::var_os("OLD_BALLAST") else {
-        return Ok(Outcome::Skipped("OLD_BALLAST is not set; run tests/mixed-versions.sh".to_owned()));
-    };
+    let Some(old) = std::env::var_os("OLD_BALLAST") else { return Ok(Outcome::Skipped(NO_RELEASE.to_owned())) };
     let mut rig = Rig::start(old.into(), leader)?;
     let steps: [(&str, Step); 6] = [
         ("a failover", Rig::restart),
@@ -62,6 +65,38 @@ fn works_under(leader: Version) -> TestResult {
         step(&mut rig, &pool).and_then(|()| rig.check()).context(name)?;
     }
     rig.finish()?;
+    Ok(Outcome::Passed)
+}
+
+/// The pools have a clone that was rebuilt onto its origin's blocks, and the pin of a wipe.
+fn the_release_opens_what_this_version_wrote() -> TestResult {
+    skip_if!(no_qemu());
+    let Some(old) = std::env::var_os("OLD_BALLAST") else { return Ok(Outcome::Skipped(NO_RELEASE.to_owned())) };
+    let mut cluster = start(2, 1)?;
+    io(&cluster.url("v"), "write -P 1", 0..16)?;
+    for line in ["volume snapshot create v s", "volume clone v s w", "volume set v --rewind-window 1m"] {
+        ballast(&cluster, line)?;
+    }
+    io(&cluster.url("w"), "write -P 2", 1..2)?;
+    let first = pool_with(&mut cluster, "leader")?;
+    ballast(&cluster, &format!("pool drain {first}"))?;
+    let rewind = |status: &Value| status["volumes"][0]["rewind"].clone();
+    wait_status(&cluster, "history is recorded", |status| rewind(status)["available"][0].is_object())?;
+    io(&cluster.url("v"), "write -P 3", 0..16)?;
+    wait_status(&cluster, "the wipe is pinned", |status| rewind(status)["before_wipe_s"].is_u64())?;
+    cluster.kill_everything()?;
+
+    for program in [Some(PathBuf::from(old)), None] {
+        cluster.program = program;
+        cluster.up()?;
+        ballast(&cluster, "volume clone v s check")?;
+        io(&cluster.url("v"), "read -P 3", 0..16)?;
+        expect_patterns(&cluster.url("w"), &[1, 2, 1])?;
+        io(&cluster.url("check"), "read -P 1", 0..16)?;
+        ballast(&cluster, "volume delete check --yes")?;
+        cluster.stop()?;
+        cluster.inspect_pools()?;
+    }
     Ok(Outcome::Passed)
 }
 

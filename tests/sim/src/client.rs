@@ -10,7 +10,7 @@ use ballast_target::volume::serve::stand_by;
 use ballast_target::volume::{RaftVolume, VolumeOptions, VolumeState};
 use ballast_target::{BlockDevice as _, DeviceError};
 use ballast_test_support::Rng;
-use futures_util::future::join_all;
+use futures_util::future::{BoxFuture, join_all};
 use tokio::task::JoinHandle;
 
 use crate::block;
@@ -113,6 +113,15 @@ impl Client {
                 .runtime
                 .spawn(async move { load.device().read(RUNS[0] * BLOCK, (RUN * BLOCK) as u32).await.map(drop) });
         }
+    }
+
+    /// Starts other I/O than the load's.
+    pub(crate) fn spawn<T: Send + 'static>(
+        &self,
+        work: impl for<'a> FnOnce(&'a RaftVolume) -> BoxFuture<'a, T> + Send + 'static,
+    ) -> JoinHandle<T> {
+        let load = self.load.clone();
+        self.host.runtime.spawn(async move { work(load.device()).await })
     }
 
     pub(crate) fn is_online(&self) -> bool {

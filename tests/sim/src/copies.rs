@@ -54,8 +54,7 @@ pub(crate) fn run(seed: u64) -> String {
     world.recover();
     let lost = verify::compare_replicas(&mut world);
     verify::delete_everything(&mut world);
-    let (relocating, sealed) = (world.rotted_while_relocating, world.sealed_before_rot);
-    format!("forked: false, lost: {lost}, relocating: {relocating}, sealed: {sealed}")
+    format!("forked: false, lost: {lost}, relocating: {}", world.rotted_while_relocating)
 }
 
 /// Stops the load, and waits until every replica has all writes durably.
@@ -76,9 +75,6 @@ fn rot_all_copies_but_one(world: &mut World) {
         // unmapped copy would in effect arrive after the audit, which nothing can guard against.
         let moved = world.nodes[node].process.as_mut().map_or(0, Process::finish_relocation);
         world.rotted_while_relocating |= moved > 0;
-        // A real pool has sealed its journal after this long without writes, but a simulated one seals at random.
-        // Rot in an unsealed batch looks like a torn write, so recovery would drop the entry's intact blocks too.
-        world.sealed_before_rot |= world.nodes[node].process.as_ref().is_some_and(Process::seal_journal);
         let rotten = survivors.iter().filter(|(_, survivor)| *survivor != node).map(|(lba, _)| *lba);
         damage::spoil_addresses(world, node, &Vec::from_iter(rotten.chain(destroyed)));
     }

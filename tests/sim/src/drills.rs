@@ -5,10 +5,11 @@ use ballast_api::control::pool_control_server::PoolControl as _;
 use ballast_pool::sim::SimDisks;
 use tonic::Request;
 
-use crate::damage;
+use crate::client::Client;
 use crate::network::LinkFault;
 use crate::volume::MAIN;
 use crate::world::World;
+use crate::{admin, damage, verify};
 
 /// Long enough for the others to elect a leader, if they wrongly may.
 const LEADER_AWAY_MILLIS: u64 = 6000;
@@ -129,6 +130,55 @@ pub(crate) fn rot_beside_a_stale_copy(world: &mut World, leader: usize) {
         }
     }
     world.recover();
+}
+
+/// Two nodes are restored while the third is down, and the target restarts. Only their stored stamps expose them.
+pub(crate) fn restore_a_majority_beside_stored_stamps(world: &mut World) {
+    let intact = world.random.index(3);
+    let images = [1, 2].map(|nth| (intact + nth) % 3).map(|node| (node, world.nodes[node].disks.copy()));
+    world.wait(4000);
+    for node in &mut world.nodes {
+        node.stored_stamp = node.process.as_ref().map(|process| process.pool.lasting_stamp());
+    }
+    world.clients.iter().for_each(Client::stop);
+    verify::converge(world);
+    world.clients[0].host.paused_until = u64::MAX;
+    world.switch_off(intact, u64::MAX);
+    for (node, image) in images {
+        let until = world.now + world.random.below(3000);
+        world.switch_off(node, until);
+        world.nodes[node].disks = image;
+    }
+    world.start_client(0, false);
+    world.wait(15_000);
+    assert!(world.leader().is_none(), "wrong data: the restored pools have elected a leader");
+    world.recover();
+}
+
+/// A clone's replica is lost with its origin's. Returns whether the new one shares the origin's blocks.
+pub(crate) fn rebuild_a_clone(world: &mut World) -> bool {
+    admin::clone_main(world);
+    let Some(clone) = world.volumes.get(1).map(|volume| volume.id) else { return false };
+    world.recover();
+    let node = *world.random.pick(&world.holders(MAIN));
+    let spare = (0..world.nodes.len()).find(|node| !world.holders(MAIN).contains(node)).unwrap();
+    for volume in [0, 1] {
+        world.volumes[volume].controller.draining = Some(node);
+        let id = world.volumes[volume].id;
+        // Faults interrupt the clone's rebuild.
+        for _ in 0..2 * volume {
+            world.run(5000, |world| world.nodes[spare].store(id).is_some_and(|store| store.is_rebuilding()));
+            let millis = world.random.below(400);
+            world.wait(millis);
+            world.outages.insert(world.random.index(world.nodes.len()), world.now + 500);
+            world.wait(1000);
+        }
+        world.expect(90_000, "the drain did not finish", |world| {
+            world.nodes[node].process.is_some() && world.nodes[node].store(id).is_none()
+        });
+    }
+    world.recover();
+    world.nodes[spare].store(clone).is_some_and(|store| store.origin().is_some())
 }
 
 /// The controller drops the leader's object, as it can on the report of a deposed leader.

@@ -7,6 +7,7 @@
 //! SIM_REWIND=1 SIM_SEED=3 cargo test -p ballast-sim         replays one seed with a rewind window
 //! SIM_IDLE=1 SIM_SEED=3 cargo test -p ballast-sim           replays one seed of an idle group
 //! SIM_COPIES=1 SIM_SEED=3 cargo test -p ballast-sim         replays one seed of `copies.rs`
+//! SIM_MATRIX=1 SIM_SEED=3 cargo test -p ballast-sim         replays one case of `matrix.rs`
 //! ```
 #![allow(clippy::unwrap_used)]
 
@@ -23,6 +24,7 @@ mod host;
 mod idle;
 mod joint;
 mod liveness;
+mod matrix;
 mod network;
 mod node;
 mod rewind;
@@ -54,6 +56,8 @@ const IDLE: &str = "SIM_IDLE";
 const REWIND: &str = "SIM_REWIND";
 /// If set, a seed runs a scenario of [`copies`].
 const COPIES: &str = "SIM_COPIES";
+/// If set, a seed is the number of a case of [`matrix`].
+const MATRIX: &str = "SIM_MATRIX";
 /// The name of a [`scenario::Aimed`] drill. If set, a seed runs that drill.
 const PATH: &str = "SIM_PATH";
 /// The name of each bug that can be planted, how to plant it, and the violation that counts as a catch.
@@ -107,6 +111,9 @@ fn main() -> ExitCode {
                 a_leader_whose_object_was_dropped_is_kept_or_replaced,
             ),
             ("two_leaders_do_not_end_a_change_on_opposite_sides", two_leaders_do_not_end_a_change_on_opposite_sides),
+            ("stored_stamps_expose_a_restored_majority", || drill_reaches(scenario::STORED_STAMPS, 10)),
+            ("a_rebuilt_clone_shares_the_blocks_of_its_origin", || drill_reaches(scenario::REBUILT_CLONE, 10)),
+            ("one_bad_block_costs_at_most_what_it_describes", one_bad_block_costs_at_most_what_it_describes),
             ("planted_bugs_are_caught", planted_bugs_are_caught),
             ("the_last_good_copy_survives", the_last_good_copy_survives),
             ("undone_fixes_are_caught", undone_fixes_are_caught),
@@ -137,6 +144,8 @@ fn simulate(seed: u64, bug: &str) -> ExitCode {
         idle::run(seed)
     } else if let Ok(path) = env::var(PATH) {
         format!("reached: {}", scenario::aim_at(seed, &path))
+    } else if is_set(MATRIX) {
+        matrix::run(seed)
     } else if is_set(COPIES) {
         copies::run(seed)
     } else {
@@ -226,11 +235,9 @@ fn the_last_good_copy_survives() -> TestResult {
     let (first, count) = (number("SIM_FIRST").unwrap_or(0), number("SIM_SEEDS").unwrap_or(6 * copies::SCENARIOS));
     runner::allow(std::time::Duration::from_secs(2 * count));
     let [failed, healed] = [0, 0].map(AtomicU64::new);
-    // Few seeds reach these cases, so the search starts with one that has.
-    for (first, goal) in [(226_587_993, "relocating: true"), (2033, "sealed: true")] {
-        let rotting = (0..1000).map(|nth| nth * copies::SCENARIOS + copies::ROT);
-        find_seed(std::iter::once(first).chain(rotting), goal, |seed| summary(child(seed, None)?.env(COPIES, "1")))?;
-    }
+    // Few seeds reach this case, so the search starts with one that has.
+    let rotting = std::iter::once(226_587_993).chain((0..1000).map(|nth| nth * copies::SCENARIOS + copies::ROT));
+    find_seed(rotting, "relocating: true", |seed| summary(child(seed, None)?.env(COPIES, "1")))?;
     // In the extra seed, a former member returns with the last good copy after the others' next checkpoint.
     on_all_cores((first..first + count).chain([7_100_289]), |seed| {
         match child(seed, None).and_then(|mut child| summary(child.env(COPIES, "1"))) {
@@ -248,6 +255,26 @@ fn the_last_good_copy_survives() -> TestResult {
     println!("seeds: {count}, reverted majorities that healed: {healed}, with a violation: {failed}");
     ensure!(failed == 0, "there were violations");
     ensure!(2 * healed >= count / copies::SCENARIOS, "too few reverted majorities waited for the intact replica");
+    Ok(Outcome::Passed)
+}
+
+/// `SIM_STRIDE=1` runs every case. The default stride is prime, so it varies every dimension.
+fn one_bad_block_costs_at_most_what_it_describes() -> TestResult {
+    let (first, stride) = (number("SIM_FIRST").unwrap_or(0), number("SIM_STRIDE").unwrap_or(23));
+    let cases = Vec::from_iter((first..matrix::count()).step_by(stride as usize));
+    runner::allow(std::time::Duration::from_secs(3 * cases.len() as u64));
+    let [failed, excepted] = [0, 0].map(AtomicU64::new);
+    on_all_cores(cases.iter().copied(), |case| {
+        match child(case, None).and_then(|mut child| summary(child.env(MATRIX, "1"))) {
+            Ok(summary) => _ = excepted.fetch_add(summary.contains("known fault").into(), Ordering::Relaxed),
+            Err(error) => {
+                println!("{MATRIX}=1 SIM_SEED={case}: {error:#}");
+                failed.fetch_add(1, Ordering::Relaxed);
+            }
+        }
+    })?;
+    println!("cases: {}, with a known fault: {excepted:?}, with a violation: {failed:?}", cases.len());
+    ensure!(failed.into_inner() == 0, "there were violations");
     Ok(Outcome::Passed)
 }
 

@@ -7,8 +7,9 @@ use std::time::Duration;
 use ballast_api::control::pool_control_server::PoolControl as _;
 use ballast_api::control::{Empty, ReplicaStatus};
 use ballast_api::{Lba, PoolId, SnapshotId, VolumeId};
+use ballast_pool::internal::Opener;
 use ballast_pool::sim::SimDisks;
-use ballast_pool::{DiskLatency, OpenOptions, Pool, PoolConfig, Relocation, Replica};
+use ballast_pool::{DiskLatency, OpenOptions, Pool, PoolConfig, Relocation, Replica, Stamp};
 use ballast_replica::members::Members;
 use ballast_replica::peer::directory::Directory;
 use ballast_replica::serve::{framed, router};
@@ -42,6 +43,12 @@ pub(crate) struct Node {
     pub has_read_errors: bool,
     /// The next process continues this opening, as if its memory had been restored.
     pub restored_opening: Option<u64>,
+    /// What the control plane has stored. The next process compares itself with it.
+    pub stored_stamp: Option<Stamp>,
+    /// Its pool may refuse to open, because a drill has damaged it. This is the last refusal.
+    pub refusal: Option<Option<String>>,
+    /// It neither seals its journal nor takes checkpoints by itself.
+    pub is_lazy: bool,
     cache: u64,
     /// When the last batch was written.
     written_at: u64,
@@ -79,11 +86,6 @@ impl Process {
     pub(crate) fn finish_relocation(&mut self) -> u64 {
         self.relocation.take().and_then(|started| started.finish().ok()).unwrap_or(0)
     }
-
-    /// Does what an idle pool does. Returns whether that took a batch.
-    pub(crate) fn seal_journal(&self) -> bool {
-        self.pool.seal_journal().unwrap()
-    }
 }
 
 impl Node {
@@ -105,6 +107,9 @@ impl Node {
             is_full: false,
             has_read_errors: false,
             restored_opening: None,
+            stored_stamp: None,
+            refusal: None,
+            is_lazy: false,
             cache,
             written_at: 0,
             unseen: 0,
@@ -125,7 +130,12 @@ impl Node {
             map_memory: 0,
             ..OpenOptions::default()
         };
-        let pool = Pool::open_on(self.disks.devices(), options).unwrap();
+        let pool = match (Opener::WITH_PEERS.open_on(self.disks.devices(), options), &mut self.refusal) {
+            (Err(error), Some(refusal)) => return *refusal = Some(error.to_string()),
+            (opened, _) => opened.unwrap(),
+        };
+        let was_restored =
+            self.stored_stamp.is_some_and(|it| pool.check_stored_stamp(it).now_or_never().unwrap().unwrap());
         if let Some(opening) = self.restored_opening.take() {
             pool.resume_opening(opening);
         }
@@ -135,6 +145,9 @@ impl Node {
         let (host, directory) = (Host::new(), Directory::new(self.id));
         directory.set(peers);
         let members = host.runtime.block_on(Members::start(pool.clone(), directory));
+        if was_restored {
+            host.inspect(|| members.note_reversion());
+        }
         assert_eq!(members.failed(), [], "a replica does not start");
         let control = Arc::new(ControlService::new(String::new(), members.clone()));
         let weak = Arc::downgrade(&members);
@@ -176,6 +189,10 @@ impl Node {
         if random.below(8) == 0 {
             pool.rewind_allocator();
         }
+        if self.is_lazy {
+            pool.write_batch().unwrap();
+            return;
+        }
         if !pool.write_batch().unwrap() && random.below(1000) < millis {
             pool.seal_journal().unwrap();
         }
@@ -198,7 +215,7 @@ impl Node {
 
     /// Cuts the power after the last run, so that everything that was flushed survives.
     pub(crate) fn switch_off(&mut self) {
-        (self.disks, self.process) = (self.disks.copy(), None);
+        (self.disks, self.process) = (self.disks.copy_with_bad_sectors(), None);
     }
 
     pub(crate) fn store(&self, volume: VolumeId) -> Option<Replica> {

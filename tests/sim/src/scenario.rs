@@ -48,16 +48,22 @@ pub(crate) const STALLED_STREAM: Aimed = ("StalledStream", |world| {
 });
 pub(crate) const SHED_POINTS: Aimed = ("ShedPoints", rewind::shed_before_the_window_ends);
 pub(crate) const OPPOSITE_SIDES: Aimed = ("OppositeSides", joint::end_on_opposite_sides);
+pub(crate) const STORED_STAMPS: Aimed = ("StoredStamps", |world| {
+    drills::restore_a_majority_beside_stored_stamps(world);
+    true
+});
+pub(crate) const REBUILT_CLONE: Aimed = ("RebuiltClone", drills::rebuild_a_clone);
 
 /// Runs the drill of this name. Panics at a violation, and returns whether the drill got there.
 pub(crate) fn aim_at(seed: u64, name: &str) -> bool {
-    let drills = [DAMAGED_ENTRY, STALLED_STREAM, SHED_POINTS, OPPOSITE_SIDES];
+    let drills = [DAMAGED_ENTRY, STALLED_STREAM, SHED_POINTS, OPPOSITE_SIDES, STORED_STAMPS, REBUILT_CLONE];
     let (_, drill) = drills.into_iter().find(|(known, _)| *known == name).expect("no such drill");
     let layout = Layout { replicas: 3, grace: Duration::from_secs(300), reads_may_fail: true };
     let mut world = World::with_layout(seed, Some(layout));
     world.recover();
     let has_reached = drill(&mut world);
     verify::compare_replicas(&mut world);
+    verify::delete_everything(&mut world);
     has_reached
 }
 

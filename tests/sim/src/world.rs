@@ -39,7 +39,6 @@ pub(crate) struct World {
     pub has_rebuilt: bool,
     pub had_full_pool: bool,
     pub rotted_while_relocating: bool,
-    pub sealed_before_rot: bool,
     /// The histories record when each second begins.
     pub has_wall_clock: bool,
     pub workload: Workload,
@@ -94,7 +93,6 @@ impl World {
             has_rebuilt: false,
             had_full_pool: false,
             rotted_while_relocating: false,
-            sealed_before_rot: false,
             has_wall_clock: false,
             workload,
             grace,

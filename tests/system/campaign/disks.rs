@@ -12,10 +12,14 @@ const ZEROES: [u8; PAGE] = [0; PAGE];
 /// The start of every sector that the checked load writes.
 const PAYLOAD: &[u8] = b"BHCKLOAD";
 
+/// Where a label has the offset and the length of the metadata region.
+const LABEL_METADATA_AT: usize = 52;
+const ROTTEN_METADATA_PAGES: u64 = 32;
+
 /// By disk and page number. An absent durable page holds zeroes.
 type Pages = BTreeMap<(usize, u64), Box<[u8; PAGE]>>;
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(crate) struct Media {
     durable: Pages,
     cached: Pages,
@@ -91,6 +95,22 @@ impl Media {
         }
         self.boot += 1;
         self.is_off = true;
+    }
+
+    /// Puts an earlier state back. The pool's process fails all further I/O.
+    pub(crate) fn restore(&mut self, earlier: Self) {
+        *self = Self { boot: self.boot + 1, ..earlier };
+    }
+
+    /// Damages neighbouring pages of the first disk's metadata region. A page's second copy is further away.
+    pub(crate) fn rot_metadata(&mut self, random: &mut Rng) {
+        let field = |at: usize| u64::from_le_bytes(*self.page((0, 0))[at..].first_chunk().expect("a label has it"));
+        let first = field(LABEL_METADATA_AT) / PAGE as u64;
+        let region = (0, first)..(0, first + field(LABEL_METADATA_AT + 8) / PAGE as u64);
+        let start = *random.pick(&Vec::from_iter(self.durable.range(region.clone()).map(|(key, _)| *key)));
+        for (_, page) in self.durable.range_mut(start..region.end.min((0, start.1 + ROTTEN_METADATA_PAGES))) {
+            page[20] = page[20].wrapping_add(1);
+        }
     }
 
     /// Damages one in `every` pages of payload, at the same places on all mirror legs.

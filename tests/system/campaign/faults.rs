@@ -1,4 +1,4 @@
-//! The faults of a round. All but rot end with it.
+//! The faults of a round. All but damage to the disks end with it.
 
 use std::time::Duration;
 
@@ -47,13 +47,17 @@ pub(crate) enum Fault {
     },
     /// The rig injects it, because it must know that another replica has the blocks.
     Rot,
+    /// Likewise, for pages of the metadata store.
+    MetadataRot,
+    /// Likewise. A pool is killed, and returns with its disks as they were some seconds before.
+    RestoredDisks,
 }
 
 impl Fault {
     /// `pools` lists a pool once for each chance that it has.
     pub(crate) fn choose(pools: &[usize], has_storage: bool, random: &mut Rng) -> Self {
         let pool = *random.pick(pools);
-        match random.below(if has_storage { 27 } else { 21 }) {
+        match random.below(if has_storage { 31 } else { 25 }) {
             0 | 1 => Self::PowerLoss(pool),
             2 => Self::PowerLossEverywhere,
             3 => Self::Kill(pool),
@@ -68,6 +72,8 @@ impl Fault {
             15 | 16 => Self::Handover,
             17 | 18 => Self::InterruptedHandover { kills_successor: random.percent(50) },
             19 | 20 => Self::Rot,
+            21 | 22 => Self::MetadataRot,
+            23 | 24 => Self::RestoredDisks,
             _ => *random.pick(&[Self::CutStorage, Self::CutStorageTo(pool), Self::CutPrimary]),
         }
     }
@@ -131,7 +137,7 @@ impl<'a> Injector<'a> {
             Fault::CutStorageTo(pool) => self.network.stall_storage([pool]),
             Fault::CutPrimary => self.network.stall(all.clone().flat_map(|from| all.clone().map(move |to| (from, to)))),
             Fault::ResetConnections => self.network.reset(),
-            Fault::Rot => {}
+            Fault::Rot | Fault::MetadataRot | Fault::RestoredDisks => {}
         }
     }
 }

@@ -227,8 +227,10 @@ impl Rig {
         let faults: Vec<_> =
             (0..2 + random.below(2)).map(|_| Fault::choose(&pools, self.network.has_storage(), random)).collect();
         println!("campaign: `{line}` with replicas on {holders:?} during {faults:?}");
-        if faults.contains(&Fault::Rot) {
-            self.rot(random)?;
+        for fault in [Fault::Rot, Fault::MetadataRot, Fault::RestoredDisks] {
+            if faults.contains(&fault) {
+                self.damage(fault, random)?;
+            }
         }
         let pair = self.pair()?;
         let (mut command, status) = (self.command(line)?, self.cluster.status()?);
@@ -264,6 +266,13 @@ impl Rig {
             }
         }
         self.wait_online()?;
+        if faults.contains(&Fault::MetadataRot) {
+            // Otherwise a later round could damage the other copy of the same page.
+            let pool = format!("--pool pool-{}", self.rotting);
+            self.run(&format!("pool scrub start {pool}"))?;
+            let has_ended = || self.run(&format!("pool scrub status {pool}")).is_ok_and(|text| text.contains("idle"));
+            ensure!(process::wait_until(2 * TIMEOUT, has_ended), "the scrub did not end");
+        }
         Ok(output)
     }
 
@@ -275,25 +284,35 @@ impl Rig {
         Ok(())
     }
 
-    /// Damages blocks of which another replica has a copy.
-    fn rot(&mut self, random: &mut Rng) -> Result<()> {
-        let every = 50 + random.below(200);
+    /// Damages a pool whose blocks another replica has too.
+    fn damage(&mut self, fault: Fault, random: &mut Rng) -> Result<()> {
+        let earlier = (fault == Fault::RestoredDisks).then(|| self.disks[self.rotting].media().clone());
+        if earlier.is_some() {
+            sleep(Duration::from_millis(random.below(3000)));
+        }
         // A write in flight may have only one copy.
         let was_running = self.load.as_ref().is_some_and(|load| !load.is_paused());
         self.load.as_mut().map(CheckedLoad::pause).transpose()?;
         self.workers.iter().for_each(|worker| worker.signal(Signal::STOP));
-        // Time for the journals to be sealed. Before that, rot looks like a torn write.
+        // Time for all replicas to apply the last write, and for the pools to exchange their stamps.
         sleep(Duration::from_millis(1500));
         let status = self.cluster.wait_whole(TIMEOUT)?;
         let is_redundant = status.volumes.iter().all(|volume| {
             volume.replicas.len() > 1
                 && volume.replicas.windows(2).all(|pair| pair[0].applied_index == pair[1].applied_index)
         });
-        if is_redundant {
-            self.disks[self.rotting].media().rot(every);
-        } else {
-            println!("campaign: no rot, because a block may have only one copy");
+        let mut media = self.disks[self.rotting].media();
+        match (fault, earlier) {
+            _ if !is_redundant => println!("campaign: no {fault:?}, because a block may have only one copy"),
+            (_, Some(earlier)) => {
+                let pid = status.pid(&format!("pool-{}", self.rotting));
+                pid.into_iter().for_each(|pid| process::signal(pid, Signal::KILL));
+                media.restore(earlier);
+            }
+            (Fault::MetadataRot, _) => media.rot_metadata(random),
+            _ => media.rot(50 + random.below(200)),
         }
+        drop(media);
         self.workers.iter().for_each(|worker| worker.signal(Signal::CONT));
         if was_running {
             self.load()?.resume()?;

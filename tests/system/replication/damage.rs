@@ -20,12 +20,12 @@ fn directory(cluster: &Cluster, pool: &str) -> PathBuf {
     cluster.data_dir().join("pools").join(pool)
 }
 
-fn copy(from: &Path, to: &Path) -> Result<()> {
+pub(super) fn copy(from: &Path, to: &Path) -> Result<()> {
     process::run(Command::new("cp").args(["-r", "--sparse=always"]).args([from, to]), WAIT_TIMEOUT).map(drop)
 }
 
 /// Flips a bit in the block that is filled with `pattern`.
-fn rot(cluster: &Cluster, pool: &str, pattern: u8) -> Result<()> {
+pub(super) fn rot(cluster: &Cluster, pool: &str, pattern: u8) -> Result<()> {
     let disk = File::options().read(true).write(true).open(directory(cluster, pool).join("disk-0.img"))?;
     let mut block = [0; 4096];
     let mut offsets = (0..disk.metadata()?.len()).step_by(block.len());

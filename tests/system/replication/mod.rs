@@ -6,6 +6,7 @@ mod defrag;
 mod delta;
 mod full;
 mod health;
+mod lost_blocks;
 mod rebalance;
 mod removal;
 mod repair;
@@ -36,6 +37,12 @@ pub(crate) const TESTS: &[Test] = &[
     (
         "a_former_member_does_not_resurrect_a_deleted_volume",
         copies::a_former_member_does_not_resurrect_a_deleted_volume,
+    ),
+    ("a_backup_repairs_only_the_blocks_that_it_holds", lost_blocks::a_backup_repairs_only_the_blocks_that_it_holds),
+    ("the_second_before_a_wipe_outlasts_the_window", lost_blocks::the_second_before_a_wipe_outlasts_the_window),
+    (
+        "a_restored_only_replica_is_noticed_after_a_restart",
+        lost_blocks::a_restored_only_replica_is_noticed_after_a_restart,
     ),
     ("a_copied_pool_is_refused", damage::a_copied_pool_is_refused),
     (
