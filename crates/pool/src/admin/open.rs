@@ -97,10 +97,22 @@ fn open_locked(devices: Vec<Arc<PoolDevice>>, options: OpenOptions, tails: Damag
     let list_written = || reader.written_blocks(checkpointed.clone());
     let mut replay = Replay::new(&mut state, &meta, &list_written);
     let mut tail = reader.replay(&mut journal, clean, &mut |batch| replay.batch(batch))?;
+    if let Some(later) = tail.later {
+        let (device, seq) = (members.devices[journal.next_device()].name.clone(), journal.durable().seq + 1);
+        if tails == DamagedTails::Cut {
+            return Err(PoolError::JournalDamaged { device, seq, later });
+        }
+        tracing::error!(
+            device,
+            batch = seq,
+            "a batch of the journal is damaged, so the pool has lost its writes from there on"
+        );
+    }
     let has_old_doubts = replay.find_doubts_again(&mut tail, |block| reader.may_be_written(block))?;
     replay.finish(&tail, tails, &devices)?;
     holes::load(&mut state, &meta, &devices)?;
     holes::cover_used_blocks(&mut state, &meta, &devices)?;
+    let cut = tail.later.map(|_| journal.clone());
     let (replayed, known) = (journal.live_batches(), journal.devices());
     journal.set_incarnation(incarnation);
     journal.add_rings(layouts[known..].iter().map(|layout| layout.journal_bytes));
@@ -121,6 +133,9 @@ fn open_locked(devices: Vec<Arc<PoolDevice>>, options: OpenOptions, tails: Damag
     } else if has_unknown_frees {
         // Before blocks are reused, because the next recovery might be able to read the damaged leaf.
         checkpoint::run(&engine)?;
+    }
+    if let Some(journal) = cut {
+        BatchReader { devices: &members.devices, layouts: &layouts }.erase_later(&journal)?;
     }
     Ok(engine)
 }

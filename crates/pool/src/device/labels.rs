@@ -48,21 +48,19 @@ pub(crate) fn read_label(device: &PoolDevice) -> Result<Label> {
     })
 }
 
-/// Reads the newest superblock. An unreadable slot is an error, because it may hold the newest one,
-/// which the next update would then overwrite.
+/// Reads the newest superblock. An unreadable slot counts as damaged. The other one is enough, because opening and
+/// closing write both.
 pub(crate) fn read_superblock(device: &PoolDevice, label: &Label) -> Result<Superblock> {
     let copies = device.copies();
     // For each leg, its newest superblock and whether both slots were readable.
     let mut found: Vec<(Option<Superblock>, bool)> = vec![(None, true); copies];
+    let mut read_error = None;
     for (offset, copy) in SUPERBLOCK_OFFSETS.into_iter().flat_map(|offset| (0..copies).map(move |copy| (offset, copy)))
     {
         let mut bytes = vec![0; BLOCK as usize];
-        match device.read_copy(copy, offset, &mut bytes) {
-            Err(_) if copies > 1 => {
-                found[copy].1 = false;
-                continue;
-            }
-            read => read?,
+        if let Err(error) = device.read_copy(copy, offset, &mut bytes) {
+            (found[copy].1, read_error) = (false, Some(error));
+            continue;
         }
         let new = Superblock::decode(&bytes).filter(|sb| sb.pool == label.pool);
         let newest = &mut found[copy].0;
@@ -71,7 +69,9 @@ pub(crate) fn read_superblock(device: &PoolDevice, label: &Label) -> Result<Supe
     let newest = found.iter().filter_map(|(sb, _)| sb.as_ref()).max_by_key(|sb| sb.generation);
     let Some(newest) = newest.cloned() else {
         let why = String::from("both superblocks are damaged");
-        return Err(PoolError::BadLabel { device: device.name.clone(), why });
+        return Err(read_error
+            .filter(|_| copies == 1)
+            .unwrap_or(PoolError::BadLabel { device: device.name.clone(), why }));
     };
     // Each superblock reaches all legs before the next is written, and opening and closing write
     // two. A leg that is two behind was therefore restored from an old copy.

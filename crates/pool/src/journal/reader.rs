@@ -5,12 +5,12 @@
 //! batches prove that earlier ones were flushed. The last batch has no such proof, so its payload is
 //! verified. Damage there may be an unacknowledged torn write, or corruption of an acknowledged one.
 //! The pool cannot tell, so it reports a [`Tail`], and the replicas check with their groups. Acknowledged
-//! records beyond the end of the chain mean damage in the middle, and the pool refuses to open.
+//! records beyond the end of the chain mean damage in the middle. They cannot be replayed without the damaged batch.
 
 use std::collections::BTreeMap;
 
-use crate::device::PoolDevice;
 use crate::device::mirror::Cause;
+use crate::device::{AlignedBuf, PoolDevice, Purpose};
 use crate::error::{PoolError, Result};
 use crate::format::batch::{
     Batch, MAX_BATCH_BLOCKS, Record, decode_batch, is_out_of_place, is_remnant, peek_blocks, peek_seq,
@@ -36,6 +36,8 @@ pub(crate) struct Tail {
     pub(crate) is_unknown: bool,
     /// A later batch proves that the unreadable one was flushed.
     pub(crate) was_flushed: bool,
+    /// A batch after that one has acknowledged records.
+    pub(crate) later: Option<u64>,
 }
 
 /// A batch and the ring block where it begins.
@@ -324,13 +326,29 @@ impl<D: std::ops::Deref<Target = PoolDevice>> BatchReader<'_, D> {
         tail.is_unknown = tail.was_flushed || self.has_remnant(journal);
         // A batch that only seals the journal does not put the damage in the middle.
         let has_acknowledged = |batch: &Batch| batch.records.iter().any(Record::is_acknowledged);
-        match tail.was_flushed.then(|| self.later_than(journal, journal.next_seq(), has_acknowledged)).flatten() {
-            Some(later) => Err(PoolError::JournalDamaged {
-                device: self.devices[journal.next_device()].name.clone(),
-                seq: journal.next_seq(),
-                later,
-            }),
-            None => Ok(tail),
+        tail.later = tail.was_flushed.then(|| self.later_than(journal, journal.next_seq(), has_acknowledged)).flatten();
+        Ok(tail)
+    }
+
+    /// Erases the batches beyond the end of the chain, which a later recovery would take for another loss. The first
+    /// loss must be on record.
+    pub(crate) fn erase_later(&self, journal: &Journal) -> Result<()> {
+        let is_later = |block: &[u8]| {
+            peek_blocks(block, journal.pool_hash()).is_some() && peek_seq(block) >= Some(journal.next_seq())
+        };
+        let zeroes = AlignedBuf::new(BLOCK as usize);
+        for (number, device) in self.devices.iter().enumerate().take(journal.devices()) {
+            for at in 0..journal.ring_blocks(number) {
+                if (0..device.copies()).any(|copy| self.read(number, copy, at, 1).is_ok_and(|block| is_later(&block))) {
+                    device.write_at(
+                        self.layouts[number].journal_offset + at * BLOCK,
+                        zeroes.as_slice(),
+                        Purpose::Journal,
+                    )?;
+                }
+            }
+            device.flush()?;
         }
+        Ok(())
     }
 }

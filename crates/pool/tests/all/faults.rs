@@ -61,7 +61,6 @@ fn a_failed_write_or_flush_faults_the_pool() {
 /// which, so it neither drops nor overwrites anything.
 #[test]
 fn one_unreadable_block_loses_no_acknowledged_write() {
-    const SUPERBLOCKS: [u64; 2] = [4 << 10, 68 << 10];
     let (disks, pool) = pool(200);
     let store = create(&pool, 1);
     for index in 1..=3 {
@@ -77,12 +76,7 @@ fn one_unreadable_block_loses_no_acknowledged_write() {
     for unreadable in (4096..MIB).step_by(4096).chain([payload]) {
         let broken = disks.copy();
         broken.make_unreadable(0, unreadable);
-        let opened = Pool::open_or_create_on(broken.devices(), &small_config("faults"), options());
-        if SUPERBLOCKS.contains(&unreadable) {
-            assert!(matches!(opened, Err(PoolError::Io { .. })), "the unreadable superblock may be the newest");
-            continue;
-        }
-        let pool = opened.unwrap();
+        let pool = Pool::open_or_create_on(broken.devices(), &small_config("faults"), options()).unwrap();
         let store = pool.replica(volume(1)).unwrap();
         assert_eq!(store.log_state().last.unwrap().index, 3);
         ready(store.apply(3, &[], None)).unwrap();

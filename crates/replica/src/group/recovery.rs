@@ -48,19 +48,22 @@ fn last_log(store: &Replica) -> Option<LogId> {
 struct Evidence {
     sound: Option<LogId>,
     acknowledged: Option<LogId>,
+    /// Whether its pool has provably lost flushed writes, and no other voter has bounded that loss.
+    has_lost_flushed: bool,
 }
 
 impl Evidence {
     fn encode(self) -> Vec<u8> {
         let fields = |id: LogId| (id.leader_id.term, id.leader_id.node_id, id.index);
         // Plain fields into a Vec cannot fail.
-        postcard::to_stdvec(&[self.sound.map(fields), self.acknowledged.map(fields)]).unwrap_or_default()
+        postcard::to_stdvec(&([self.sound.map(fields), self.acknowledged.map(fields)], self.has_lost_flushed))
+            .unwrap_or_default()
     }
 
     fn decode(bytes: &[u8]) -> Option<Self> {
         let id = |(term, node_id, index)| LogId { leader_id: LeaderId { term, node_id }, index };
-        let [sound, acknowledged]: [Option<(u64, u64, u64)>; 2] = postcard::from_bytes(bytes).ok()?;
-        Some(Self { sound: sound.map(id), acknowledged: acknowledged.map(id) })
+        let ([sound, acknowledged], has_lost_flushed): ([Option<_>; 2], bool) = postcard::from_bytes(bytes).ok()?;
+        Some(Self { sound: sound.map(id), acknowledged: acknowledged.map(id), has_lost_flushed })
     }
 
     fn of(member: &Member) -> Self {
@@ -69,7 +72,8 @@ impl Evidence {
             Some(index) => index.checked_sub(1).and_then(|index| store.log_mark(index)).as_ref().map(log_id_of),
             None => last_log(store),
         };
-        Self { sound, acknowledged: store.committed().as_ref().map(log_id_of).max(member.acknowledged().entry()) }
+        let acknowledged = store.committed().as_ref().map(log_id_of).max(member.acknowledged().entry());
+        Self { sound, acknowledged, has_lost_flushed: store.lost_tail() == Some(LostTail::Flushed) }
     }
 }
 
@@ -102,12 +106,12 @@ pub(crate) fn respond(member: &Member) -> Response<SurveyReply> {
     response
 }
 
-/// Whether the group's only voter has lost flushed writes, or this leader lacks acknowledged ones. Raft
+/// Whether every voter has lost flushed writes, or this leader lacks acknowledged ones. Raft
 /// cannot repair that, so the volume stays closed until a salvage.
 pub(crate) fn needs_salvage(member: &Member) -> bool {
     let own = member.config().replica.0;
     let is_alone = || member.raft().metrics().borrow_watched().membership_config.voter_ids().eq([own]);
-    (member.store().lost_tail() == Some(LostTail::Flushed) && is_alone())
+    (member.store().lost_tail() == Some(LostTail::Flushed) && (member.has_final_loss() || is_alone()))
         || member.acknowledged().has_refused(member.leader_id())
 }
 
@@ -134,7 +138,9 @@ pub(super) async fn survey(member: &Member) {
         }
         return;
     }
-    if stored == LostTail::Flushed && found.voters.keys().all(|id| *id == own) {
+    // If every voter has lost flushed writes, the volume has lost them. Only a salvage may accept that.
+    let has_lost_flushed = |id: &u64| found.replies.get(id).is_some_and(|(_, evidence)| evidence.has_lost_flushed);
+    if stored == LostTail::Flushed && found.voters.keys().all(|id| *id == own || has_lost_flushed(id)) {
         member.note_final_loss();
         return;
     }
@@ -178,7 +184,7 @@ async fn resolve_doubt(member: &Member, first: u64, found: &Survey) -> Result<Op
     let others = || found.voters.iter().filter(|(id, _)| **id != own);
     let voter = |id: &u64| {
         let is_witness = ReplicaId(*id).is_witness();
-        let (_, Evidence { sound, acknowledged }) = *found.replies.get(id).ok_or(Silent { is_witness })?;
+        let (_, Evidence { sound, acknowledged, .. }) = *found.replies.get(id).ok_or(Silent { is_witness })?;
         Ok(Voter { is_witness, sound, acknowledged })
     };
     let voters = Vec::from_iter(others().map(|(id, _)| voter(id)));
@@ -228,7 +234,7 @@ async fn survey_peer(member: &Member, to: u64, pool: PoolId) -> Option<(SurveyRe
     let request = SurveyRequest { volume, to, pool: pool.to_bytes(), from, vote };
     let with_evidence = |reply: SurveyReply, sent: Option<Evidence>| {
         let sound = reply.last_log.map(log_id_from_wire);
-        Some((reply, sent.unwrap_or(Evidence { sound, acknowledged: None })))
+        Some((reply, sent.unwrap_or(Evidence { sound, acknowledged: None, has_lost_flushed: false })))
     };
     match IntegrityClient::new(link.call_channel().await.ok()?).survey(request).await {
         Ok(reply) => {
