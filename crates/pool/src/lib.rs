@@ -70,6 +70,7 @@ pub mod internal {
     pub use crate::handle::Opener;
     #[cfg(feature = "sim")]
     pub use crate::handle::{BlockKind, StoredBlock};
+    pub use crate::replica::leaf_repair::{FilledLeaf, LeafCopy, LeafGap};
 }
 pub use invariant::Invariant;
 #[cfg(feature = "sim")]

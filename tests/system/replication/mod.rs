@@ -55,7 +55,7 @@ pub(crate) const TESTS: &[Test] = &[
     ("a_replaced_replica_is_deleted_when_it_returns", repair::a_replaced_replica_is_deleted_when_it_returns),
     ("a_removed_pool_hands_over_its_only_copies", removal::a_removed_pool_hands_over_its_only_copies),
     ("scale_and_drain_lose_no_write", repair::scale_and_drain_lose_no_write),
-    ("a_corrupt_map_is_rebuilt_in_the_same_pool", repair::a_corrupt_map_is_rebuilt_in_the_same_pool),
+    ("a_corrupt_map_is_repaired_in_place", repair::a_corrupt_map_is_repaired_in_place),
     (
         "a_corrupt_map_of_an_only_replica_costs_its_range_until_that_is_written",
         repair::a_corrupt_map_of_an_only_replica_costs_its_range_until_that_is_written,

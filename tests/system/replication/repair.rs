@@ -6,12 +6,13 @@ use std::os::unix::fs::FileExt as _;
 use anyhow::{Result, ensure};
 use ballast_tests::cluster::Cluster;
 use ballast_tests::load::{CheckedLoad, LoadOptions};
-use ballast_tests::process::WAIT_TIMEOUT;
+use ballast_tests::process::{self, WAIT_TIMEOUT};
 use ballast_tests::runner::{Outcome, TestResult};
 use ballast_tests::{skip_if, tools};
 
 use crate::support::{
-    Degraded, ballast, io, no_qemu, plug_in, pool_with, refused, replica, start, unplug, wait_status,
+    Degraded, ballast, expect_patterns, image_in, io, no_qemu, plug_in, pool_with, refused, replica, start, unplug,
+    wait_converged, wait_status,
 };
 
 pub(crate) fn a_replaced_disk_gets_its_replica_back() -> TestResult {
@@ -92,7 +93,7 @@ pub(crate) fn corrupt_map(cluster: &Cluster, pool: &str) -> Result<()> {
     Ok(disk.sync_all()?)
 }
 
-pub(crate) fn a_corrupt_map_is_rebuilt_in_the_same_pool() -> TestResult {
+pub(crate) fn a_corrupt_map_is_repaired_in_place() -> TestResult {
     skip_if!(no_qemu());
     let mut cluster = start(3, 3)?;
     let url = cluster.url("v");
@@ -113,11 +114,16 @@ pub(crate) fn a_corrupt_map_is_rebuilt_in_the_same_pool() -> TestResult {
         } else {
             io(&url, "write -P 1", 0..1)?;
         }
-        wait_status(&cluster, &format!("the {role} is rebuilt"), |status| {
-            status["volumes"][0]["state"] == "Healthy"
-                && replica(status, &pool)["replica"] != replica(&before, &pool)["replica"]
-        })?;
-        io(&url, "read -P 2", 1..2)?;
+        let log = cluster.data_dir().join(format!("log/{pool}.log"));
+        let is_repaired = || fs::read_to_string(&log).is_ok_and(|text| text.contains("map leaf repaired"));
+        ensure!(process::wait_until(WAIT_TIMEOUT, is_repaired), "the {role} was not repaired");
+        let after = wait_converged(&cluster)?;
+        ensure!(replica(&after, &pool)["replica"] == replica(&before, &pool)["replica"], "the {role} was replaced");
+        ballast(&cluster, "volume verify v")?;
+        expect_patterns(&image_in(&mut cluster, &pool, "v")?, &[1, 2, 0])?;
+        fs::remove_file(cluster.scratch().join(format!("{pool}-v.img")))?;
+        fs::remove_file(log)?;
+        cluster.up()?;
     }
     Ok(Outcome::Passed)
 }

@@ -213,6 +213,27 @@ impl BlockMap {
         true
     }
 
+    /// The versions of a leaf that are in memory. The store may lack them, or have them in an older state.
+    pub(crate) fn versions_in_memory(&self, number: u64) -> impl Iterator<Item = u32> {
+        let past = self.lineage.past.range((number, 0)..=(number, HEAD)).map(|((_, version), _)| *version);
+        past.chain(self.leaves.get(&number).map(|cached| cached.version))
+    }
+
+    /// Replaces a lost block with what it stood for, in every view that shares the head's leaf. Returns its address
+    /// if it is now unmapped and nothing else keeps it.
+    pub(crate) fn fill_lost(&mut self, (number, at): (u64, usize), lost: MapEntry, found: MapEntry) -> Option<u64> {
+        let cached = self.leaves.get_mut(&number).filter(|cached| cached.leaf.entries[at] == lost)?;
+        let birth = std::mem::replace(&mut Arc::make_mut(&mut cached.leaf).entries[at], found).birth();
+        (cached.dirty, self.dirty) = (true, true);
+        if found.is_some() {
+            return None;
+        }
+        self.mapped -= 1;
+        let is_inherited = self.lineage.is_inherited(birth);
+        self.lineage.inherited -= u64::from(is_inherited);
+        (!is_inherited && !self.lineage.needs(birth, self.lineage.generation)).then_some(lost.addr())
+    }
+
     /// Drops everything in memory, when a replay finds the map unreadable.
     pub(crate) fn discard(&mut self) {
         self.leaves.clear();

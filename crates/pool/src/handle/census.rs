@@ -9,7 +9,7 @@ use crate::error::PoolError;
 use crate::format::batch::{peek_blocks, peek_seq};
 use crate::format::label::LABEL_OFFSETS;
 use crate::format::leaf::LEAF_BLOCKS;
-use crate::format::root::{leaf_of_key, slot_of_leaf_key};
+use crate::format::root::leaf_of_key;
 use crate::format::superblock::SUPERBLOCK_OFFSETS;
 use crate::format::tree::HEAD_OFFSETS;
 use crate::format::{BLOCK, split_block};
@@ -65,7 +65,7 @@ impl Pool {
                 PageUse::Bitmap => own(BlockKind::PageBitmap, offset),
                 PageUse::Node => own(BlockKind::Node, offset),
                 PageUse::Value(key) => {
-                    let leaf = slot_of_leaf_key(&key).and(leaf_of_key(&key));
+                    let leaf = leaf_of_key(&key).filter(|_| b"LO".contains(&key[0]));
                     let covers = leaf.map_or(0..0, |(number, _)| number * LEAF_BLOCKS..(number + 1) * LEAF_BLOCKS);
                     StoredBlock { kind: BlockKind::Value(key[0].into()), offset, covers }
                 }

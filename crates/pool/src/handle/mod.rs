@@ -11,6 +11,7 @@ mod export;
 mod install;
 #[cfg(test)]
 mod invariant_tests;
+mod leaf_repair;
 mod log_size;
 mod manual;
 mod open;

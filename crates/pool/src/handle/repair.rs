@@ -91,7 +91,7 @@ impl Replica {
         self.with_state(|rs| rs.integrity().diverged_at == Some(LEAF_LOST)).unwrap_or(false)
     }
 
-    /// Ends [`Replica::has_lost_leaves`], because no other replica has those blocks. They stay lost.
+    /// Ends [`Replica::has_lost_leaves`], because those blocks are repaired, or because no other replica has them.
     #[doc(hidden)]
     pub fn accept_lost_leaves(&self) {
         self.change(ReplicaState::accept_lost_leaves);

@@ -4,8 +4,8 @@
 //! change it, the head gets a new leaf of *lost blocks*, which fail their checksums until they are
 //! overwritten. Snapshots keep the damaged version. The blocks that it mapped stay allocated.
 //!
-//! Other replicas may have those blocks, so the replica then counts as diverged. If it is the only one, its
-//! member accepts the loss.
+//! Other replicas may have those blocks, so the replica counts as diverged until [`super::leaf_repair`] has fetched
+//! them. If it is the only one, its member accepts the loss.
 
 use std::sync::Arc;
 

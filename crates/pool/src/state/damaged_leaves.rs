@@ -3,7 +3,13 @@
 use std::sync::Arc;
 
 use super::State;
+use crate::blockmap::Version;
 use crate::error::{PoolError, Result};
+use crate::format::leaf::{LEAF_BLOCKS, MapEntry};
+use crate::meta::stored_bytes_for;
+
+/// The most that a leaf with all its hashes takes in the store.
+const LEAF_BYTES: usize = 20 * LEAF_BLOCKS as usize;
 
 /// The head's leaf that lost blocks are to replace.
 #[derive(Clone, Copy)]
@@ -33,6 +39,51 @@ impl State {
         self.checkpoints.note_change();
         self.checkpoints.request();
         true
+    }
+
+    /// Puts a repaired leaf in the place of the head's damaged one. Returns `false` if lost blocks have replaced that.
+    pub(crate) fn install_leaf(&mut self, slot: u32, number: u64, (version, leaf): Version) -> Result<bool> {
+        self.check()?;
+        if self.replicas.live(slot)?.map().has_leaf(number) {
+            return Ok(false);
+        }
+        self.leaves.insert(&mut self.replicas, slot, number, (version, leaf));
+        self.budget.charge(stored_bytes_for(LEAF_BYTES));
+        Ok(self.store_leaf_again(slot, number, version))
+    }
+
+    /// Replaces lost blocks of the head, each given by its position, its entry and the repaired entry. Returns `false` if
+    /// the leaf is not in memory.
+    pub(crate) fn fill_lost_blocks(
+        &mut self,
+        slot: u32,
+        number: u64,
+        filled: &[(usize, MapEntry, MapEntry)],
+    ) -> Result<bool> {
+        self.check()?;
+        let rs = self.replicas.live_mut(slot)?;
+        if !rs.map().has_leaf(number) || rs.is_bulk_applying() || rs.is_rebuilding() {
+            return Ok(false);
+        }
+        let fill =
+            |(at, lost, found): &(usize, MapEntry, MapEntry)| rs.map_mut().fill_lost((number, *at), *lost, *found);
+        let frees = Vec::from_iter(filled.iter().filter_map(fill));
+        rs.mark_dirty();
+        self.budget.charge(stored_bytes_for(LEAF_BYTES));
+        self.free_unlogged(frees);
+        Ok(true)
+    }
+
+    /// Has the next checkpoint store these blocks of [`Self::allocate_copies`] as allocated.
+    pub(crate) fn keep_unlogged(&mut self, blocks: &[u64]) {
+        blocks.iter().for_each(|addr| self.alloc.bitmap.clear_volatile(*addr));
+        self.checkpoints.note_change();
+    }
+
+    /// Frees blocks that no journal record names, with the next checkpoint.
+    pub(crate) fn free_unlogged(&mut self, blocks: Vec<u64>) {
+        self.alloc.free_after_checkpoint(blocks);
+        self.checkpoints.note_change();
     }
 
     /// Replaces a leaf of the head with lost blocks, and adds the freed blocks to the `frees` of a bulk apply.

@@ -1,6 +1,7 @@
 //! Retries the repair of a replica's damaged blocks, and finds the ranges that they affect.
 
 use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -14,6 +15,7 @@ use super::scan::{PARALLEL_REPAIRS, Scan};
 use crate::model::rewind::point::Point;
 use crate::storage::state_machine::VolumeView;
 use crate::transport::directory::Directory;
+use crate::transport::leaf_repair::repair_leaf;
 use crate::transport::repair::repair;
 
 /// A member with a good copy may have returned, or the block may have been overwritten.
@@ -34,11 +36,36 @@ struct Found {
 
 /// The damage of one replica that its status shows.
 #[derive(Default)]
-pub(super) struct Damage(Mutex<Found>);
+pub(super) struct Damage {
+    found: Mutex<Found>,
+    /// Many reads may meet one damaged leaf.
+    repairing_leaves: tokio::sync::Mutex<()>,
+    /// Whether the other replicas could not repair a map leaf in the last review.
+    has_unrepaired_leaf: AtomicBool,
+}
 
 impl Damage {
     fn found(&self) -> MutexGuard<'_, Found> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.found.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// [`Replica::corrupt_map`], unless that is a damaged leaf which the other replicas may yet repair.
+    pub(super) fn corrupt_map(&self, store: &Replica) -> Option<String> {
+        let why = store.corrupt_map()?;
+        let is_leaf = store.has_lost_leaves() || (!store.has_diverged() && !store.damaged_leaves().is_empty());
+        (!is_leaf || self.has_unrepaired_leaf.load(Ordering::Relaxed)).then_some(why)
+    }
+
+    /// Repairs the leaves of these blocks from the other replicas. Returns whether none of them is still damaged.
+    pub(super) async fn repair_leaves(&self, store: &Replica, directory: &Directory, lbas: &[Lba]) -> bool {
+        let (_one_at_a_time, mut is_whole) = (self.repairing_leaves.lock().await, true);
+        for lba in lbas {
+            is_whole &= repair_leaf(store, directory, *lba).await.unwrap_or_else(|error| {
+                tracing::warn!(volume = %store.volume(), lba = lba.0, %error, "cannot repair a map leaf");
+                false
+            });
+        }
+        is_whole
     }
 
     /// The first ranges, and the number of blocks.
@@ -51,13 +78,15 @@ impl Damage {
         let known = store.known_damage();
         match &self.found().reviewed {
             Some((reviewed, at)) => *reviewed != known || (!known.is_empty() && at.elapsed() >= RETRY_EVERY),
-            None => !known.is_empty(),
+            None => !known.is_empty() || store.has_lost_leaves(),
         }
     }
 
     pub(super) async fn review(&self, store: &Replica, view: &VolumeView, directory: &Directory) {
         let (mut remaining, mut lost, mut blocks) = (Vec::new(), BTreeSet::new(), 0);
         let known = store.known_damage();
+        let are_leaves_whole = self.repair_leaves(store, directory, &store.damaged_leaves()).await;
+        self.has_unrepaired_leaf.store(!are_leaves_whole, Ordering::Relaxed);
         if let Some(last) = store.log_state().last {
             // A placeholder in the log is found only once it is written.
             _ = store.wait_durable(last.index).await;
@@ -112,5 +141,8 @@ impl Damage {
         }
         repaired.into_iter().for_each(|(lba, crc)| store.forget_damage(lba, crc));
         unlisted.into_iter().for_each(|(lba, crc)| store.note_damage(lba, crc));
+        if store.has_lost_leaves() && store.damaged_leaves().is_empty() {
+            store.accept_lost_leaves();
+        }
     }
 }

@@ -412,6 +412,25 @@ impl Member {
         self.last_at_start
     }
 
+    /// Why the replica must be replaced, if its map is corrupt and cannot be repaired in place.
+    pub(crate) fn corrupt_map(&self) -> Option<String> {
+        self.damage.corrupt_map(self.store())
+    }
+
+    /// Runs `read`, given its first and last block. A damaged map is repaired from the other replicas for a second attempt.
+    pub(crate) async fn with_leaf_repair<T, F>(&self, blocks: [Lba; 2], read: impl Fn() -> F) -> Result<T, PoolError>
+    where
+        F: Future<Output = Result<T, PoolError>>,
+    {
+        match read().await {
+            Err(PoolError::BadMetadata { .. }) => {}
+            Err(PoolError::Corrupt { .. }) if self.store().has_lost_leaves() => {}
+            result => return result,
+        }
+        Box::pin(self.damage.repair_leaves(self.store(), self.directory(), &blocks)).await;
+        Box::pin(read()).await
+    }
+
     pub(super) fn damage(&self) -> &Damage {
         &self.damage
     }

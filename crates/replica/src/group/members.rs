@@ -285,7 +285,7 @@ impl Members {
                     member.store().accept_lost_leaves();
                 }
                 // A leader with a corrupt map cannot be the source of its own replacement.
-                if let Some(why) = member.store().corrupt_map() {
+                if let Some(why) = member.corrupt_map() {
                     member.withdraw_because(&why).await;
                 }
             }

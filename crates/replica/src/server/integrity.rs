@@ -1,14 +1,15 @@
-//! `ballast.replica.v1.Integrity`: routes each call to its member.
+//! `ballast.replica.v1.Integrity` and `MapRepair`: routes each call to its member.
 
 use std::sync::Arc;
 
 use ballast_api::control::Verification;
 use ballast_api::replica::integrity_server::Integrity;
+use ballast_api::replica::map_repair_server::MapRepair;
 use ballast_api::replica::{
-    Accepted, DigestReply, DigestRequest, HandOverRequest, MemberRef, OwnerReply, SurveyReply, SurveyRequest,
-    VersionReply, VersionRequest,
+    Accepted, DigestReply, DigestRequest, HandOverRequest, LeafReply, LeafRequest, MemberRef, OwnerReply, SurveyReply,
+    SurveyRequest, VersionReply, VersionRequest,
 };
-use ballast_api::{ReplicaId, VolumeId};
+use ballast_api::{Lba, ReplicaId, SnapshotId, VolumeId};
 use ballast_pool::{BlockVersion, PoolError};
 use openraft::async_runtime::watch::WatchReceiver;
 use tonic::{Request, Response, Status};
@@ -23,6 +24,7 @@ use crate::group::members::Members;
 use crate::group::salvage::generation;
 use crate::group::{recovery, verify};
 use crate::storage::digests::Digest;
+use crate::transport::leaf_repair;
 
 pub(crate) struct IntegrityService(pub(crate) Arc<Members>);
 
@@ -39,6 +41,22 @@ pub(super) async fn verify(member: Arc<Member>) -> Result<Verification, Status> 
     }
     let run = async move { verify::verify(&member).await.map_err(|error| Status::unavailable(error.to_string())) };
     detached(run).await.map(Response::into_inner)
+}
+
+#[tonic::async_trait]
+impl MapRepair for IntegrityService {
+    async fn read_leaf(&self, request: Request<LeafRequest>) -> Result<Response<LeafReply>, Status> {
+        let request = request.into_inner();
+        let volume =
+            VolumeId::from_slice(&request.volume).map_err(|error| Status::invalid_argument(error.to_string()))?;
+        let snapshot = (!request.snapshot.is_empty()).then(|| SnapshotId::from_slice(&request.snapshot));
+        let snapshot = snapshot.transpose().map_err(|error| Status::invalid_argument(error.to_string()))?;
+        let copy = async { self.0.pool().replica(volume)?.copy_of_leaf(Lba(request.lba), snapshot).await };
+        match copy.await.map_err(|error| Status::not_found(error.to_string()))? {
+            Some(copy) => Ok(Response::new(leaf_repair::to_wire(&copy))),
+            None => Err(Status::not_found("no intact copy of this leaf")),
+        }
+    }
 }
 
 #[tonic::async_trait]

@@ -15,6 +15,7 @@ use ballast_api::control::standby_snapshots_server::StandbySnapshotsServer;
 use ballast_api::replica::copies_server::CopiesServer;
 use ballast_api::replica::detour_server::DetourServer;
 use ballast_api::replica::integrity_server::IntegrityServer;
+use ballast_api::replica::map_repair_server::MapRepairServer;
 use ballast_api::replica::points_server::PointsServer;
 use ballast_api::replica::rebuild_server::RebuildServer;
 use ballast_api::replica::replica_server::ReplicaServer;
@@ -123,6 +124,7 @@ pub fn router(
         .add_service(InterceptedService::new(snapshots, only(&[Role::Target])))
         .add_service(InterceptedService::new(standby, only(&[Role::Control, Role::Target])))
         .add_service(InterceptedService::new(rebuild, only(&[Role::Pool])))
+        .add_service(MapRepairServer::with_interceptor(IntegrityService(members.clone()), only(&[Role::Pool])))
         .add_service(IntegrityServer::with_interceptor(IntegrityService(members.clone()), only(&[Role::Pool])))
         .add_service(CopiesServer::with_interceptor(CopiesService(members.clone()), only(&[Role::Pool])))
         .add_service(PointsServer::with_interceptor(CopiesService(members.clone()), only(&[Role::Pool])))

@@ -198,7 +198,8 @@ async fn read(member: &Member, id: u64, read: wire::Read) -> VolumeResponse {
         return failure(id, code, message);
     }
     let rollbacks = member.view().rollbacks();
-    let data = match member.read(Lba(read.lba), BlockCount(u64::from(read.blocks))).await {
+    let (first, count) = (Lba(read.lba), BlockCount(u64::from(read.blocks)));
+    let data = match member.with_leaf_repair([first, Lba(first.0 + count.0 - 1)], || member.read(first, count)).await {
         Ok(data) => data,
         Err(error) => return Box::pin(read_failure(member, id, &error)).await,
     };

@@ -61,7 +61,7 @@ pub(super) fn replica_status(member: &Member, max_snapshots: usize) -> ReplicaSt
     let leads = metrics.borrow_watched().state.is_leader();
     let rewind = leads.then(|| history::status(member)).flatten();
     let metrics = metrics.borrow_watched();
-    let corrupt_map = member.store().corrupt_map();
+    let corrupt_map = member.corrupt_map();
     let membership = &metrics.membership_config;
     let now = Instant::now();
     let view = member.quiet().group_view(&metrics, now.checked_sub(CONTACT).unwrap_or(now));

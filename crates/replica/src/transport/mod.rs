@@ -6,6 +6,7 @@ pub(crate) mod audit;
 pub(crate) mod clock;
 pub mod directory;
 mod lane;
+pub(crate) mod leaf_repair;
 pub mod link;
 pub(crate) mod outgoing;
 pub(crate) mod probe;

@@ -236,9 +236,12 @@ async fn fetch_from_any(
 
 /// `None` after a timeout.
 async fn fetch_in_time(store: &Replica, link: &Link, version: &BlockVersion) -> Option<Fetched> {
-    // A member that ignores its probes would cost every read of a lost block the whole timeout.
-    let timeout = if link.health().is_silent() { FETCH_TIMEOUT / 16 } else { FETCH_TIMEOUT };
-    tokio::time::timeout(timeout, fetch(store, link, version)).await.ok()
+    tokio::time::timeout(fetch_timeout(link), fetch(store, link, version)).await.ok()
+}
+
+/// A member that ignores its probes would cost every read of a lost block the whole timeout.
+pub(super) fn fetch_timeout(link: &Link) -> Duration {
+    if link.health().is_silent() { FETCH_TIMEOUT / 16 } else { FETCH_TIMEOUT }
 }
 
 async fn fetch(store: &Replica, link: &Link, version: &BlockVersion) -> Fetched {

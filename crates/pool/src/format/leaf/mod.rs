@@ -50,6 +50,11 @@ impl MapEntry {
         if checksum::is_ambiguous(self.crc, self.hash, others) { self } else { self.with_hash(NO_HASH) }
     }
 
+    /// Whether it stands for a block whose checksums were lost with a damaged leaf.
+    pub(crate) fn is_lost(&self) -> bool {
+        self.is_some() && self.crc == checksum::UNKNOWN_CRC && [checksum::UNKNOWN_HASH, NO_HASH].contains(&self.hash)
+    }
+
     /// Whether `block` has the contents that this entry describes.
     pub(crate) fn matches(&self, block: &[u8]) -> bool {
         checksum::matches(block, self.crc, self.hash)

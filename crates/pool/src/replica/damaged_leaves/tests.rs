@@ -11,6 +11,7 @@ use crate::engine::commit;
 use crate::format::checksum::UNKNOWN_CRC;
 use crate::format::leaf::LEAF_BLOCKS;
 use crate::format::root::{dead_key, leaf_key};
+use crate::internal::FilledLeaf;
 use crate::meta::Change;
 use crate::sim::SimDisks;
 use crate::testing::{open, pool, records, replica, run, wait, writes};
@@ -232,4 +233,107 @@ fn every_read_is_right_or_fails_in_a_damaged_leaf() {
         assert_eq!(pool.problems(true).unwrap().into_iter().find(is_unexpected), None, "seed {seed}");
     }
     assert!(lost > 0, "no seed lost a leaf");
+}
+
+/// Fills the gaps of a leaf from `source`. Returns their number.
+fn repair_from(source: &Replica, store: &Replica, lba: Lba) -> usize {
+    let (gaps, mut last) = (wait(store.leaf_gaps(lba)).unwrap(), FilledLeaf::default());
+    for gap in &gaps {
+        let copy = wait(source.copy_of_leaf(lba, gap.snapshot)).unwrap().unwrap();
+        wait(store.fill_leaf(gap.clone(), copy, &mut last)).unwrap();
+    }
+    gaps.len()
+}
+
+#[test]
+fn a_copy_of_another_log_index_does_not_fill_a_leaf() {
+    let ((disks, first), (_source_disks, second)) = (pool(), pool());
+    let (one, source) = (replica(&first, 1, 1), replica(&second, 1, 1));
+    run(&second, &source, [write(0, 1, 1)]);
+    let copy = || wait(source.copy_of_leaf(Lba(0), None)).unwrap().unwrap();
+    let stale = copy();
+    run(&first, &one, [write(0, 1, 1), write(0, 1, 2)]);
+    damage(&one, 0);
+    drop((one, first));
+    let first = open(&disks);
+    let one = first.replica(volume(1)).unwrap();
+    let gap = wait(one.leaf_gaps(Lba(0))).unwrap().remove(0);
+    let fill = |copy| wait(one.fill_leaf(gap.clone(), copy, &mut FilledLeaf::default())).unwrap();
+    run(&second, &source, [write(0, 1, 2)]);
+    let right = copy();
+    run(&second, &source, [write(0, 1, 3)]);
+    assert_eq!([stale, copy(), right].map(fill), [false, false, true]);
+    assert_eq!([0, 1].map(|lba| content(&one, lba)), [Some(2), Some(0)]);
+}
+
+/// Two replicas get the same writes, unmaps, snapshots and rollbacks. One of them also crashes, and has any version of a
+/// leaf damaged.
+#[test]
+fn repairs_from_another_replica_restore_every_view() {
+    const STRIDE: u64 = LEAF_BLOCKS / 4;
+    let mut filled = 0;
+    for seed in 0..crate::testing::setting("LEAF_SEEDS").unwrap_or(30) {
+        let (mut rng, mut disks) = (Rng::new(seed), SimDisks::new(&[256 << 20]));
+        let config = PoolConfig { name: String::from("test"), journal_bytes: Some(4 << 20), ..PoolConfig::default() };
+        Pool::create_on(&disks.devices(), &config).unwrap();
+        let (mut own, (_source_disks, second)) = (open(&disks), pool());
+        [1, 2].into_iter().for_each(|number| drop(replica(&own, number, 3)));
+        let (source, mut snapshots) = (replica(&second, 1, 3), Vec::<SnapshotId>::new());
+        for step in 1..=120 {
+            let [one, other] = [1, 2].map(|number| own.replica(volume(number)).unwrap());
+            let both = |op: LogOp| [&one, &source].into_iter().for_each(|store| journal(store, [op.clone()]));
+            let (lba, snapshot) = (rng.below(8) * STRIDE, rng.index(snapshots.len().max(1)));
+            match if step == 120 { 8 } else { rng.index(16) } {
+                0..=2 => {
+                    snapshots.push(SnapshotId::random());
+                    both(LogOp::Snapshot(snapshots[snapshots.len() - 1]));
+                }
+                3 if !snapshots.is_empty() => both(LogOp::DropSnapshot(snapshots.remove(snapshot))),
+                4 if !snapshots.is_empty() && rng.index(2) == 0 => {
+                    snapshots.truncate(snapshot + 1);
+                    both(LogOp::Rollback(snapshots[snapshot]));
+                }
+                5 => both(LogOp::Unmap { lba: Lba(lba), count: BlockCount(STRIDE) }),
+                6 => {
+                    for (pool, store) in [(&own, &one), (&own, &other), (&second, &source)] {
+                        run(pool, store, [LogOp::None]);
+                    }
+                    let keys = version_keys(&*own.engine().meta, one.slot(), lba / LEAF_BLOCKS).unwrap();
+                    let damage =
+                        keys.get(rng.index(keys.len().max(1))).map(|(_, key)| Change::Put(key.clone(), vec![7; 99]));
+                    own.engine().meta.commit(Vec::from_iter(damage)).unwrap();
+                }
+                7 => {
+                    disks = disks.copy();
+                    own = recover(&disks);
+                }
+                8 => {
+                    // Collects the deleted snapshots, of which no replica has a copy.
+                    (0..4).for_each(|_| wait(own.checkpoint()).unwrap());
+                    filled += [0, LEAF_BLOCKS].map(|lba| repair_from(&source, &one, Lba(lba))).iter().sum::<usize>();
+                    for (lba, view) in
+                        snapshots.iter().copied().map(Some).chain([None]).flat_map(|it| [(0, it), (LEAF_BLOCKS, it)])
+                    {
+                        let [found, expected] = [&one, &source].map(|store| wait(store.copy_of_leaf(Lba(lba), view)));
+                        let [found, expected] =
+                            [found, expected].map(|copy| copy.ok().flatten().map(|copy| copy.blocks));
+                        assert!(
+                            found.is_some() && found == expected,
+                            "seed {seed}, step {step}, block {lba}, {view:?}"
+                        );
+                    }
+                }
+                _ => both(write(lba + rng.below(3), 2, step)),
+            }
+            // It takes the blocks that are freed, and keeps them.
+            journal(&own.replica(volume(2)).unwrap(), [write(u64::from(step) * 2, 2, step)]);
+        }
+        wait(own.delete_replica(volume(1))).unwrap();
+        (0..12).for_each(|_| wait(own.checkpoint()).unwrap());
+        let other = own.replica(volume(2)).unwrap();
+        assert!((2..242).all(|lba| content(&other, lba) == Some(lba as u8 / 2)), "seed {seed}");
+        let is_unexpected = |problem: &Problem| !matches!(problem, Problem::Leaked { .. });
+        assert_eq!(own.problems(true).unwrap().into_iter().find(is_unexpected), None, "seed {seed}");
+    }
+    assert!(filled > 30, "only {filled} gaps were filled");
 }

@@ -42,7 +42,7 @@ use super::Published;
 use crate::blockmap::BlockMap;
 use crate::error::{PoolError, Result};
 use crate::format::changes::Changes;
-use crate::format::integrity::{Integrity, LostTail};
+use crate::format::integrity::{Integrity, LEAF_LOST, LostTail};
 use crate::format::leaf::LEAF_BLOCKS;
 use crate::invariant::{Invariant, Monitor};
 use crate::planted::PoolBug;
@@ -150,6 +150,11 @@ impl ReplicaState {
 
     pub(crate) fn integrity(&self) -> &Integrity {
         self.damage.integrity()
+    }
+
+    /// Whether it is forked, or a verification has found other contents than the majority's.
+    pub(crate) fn differs_from_group(&self) -> bool {
+        self.integrity().diverged_at.is_some_and(|index| index != LEAF_LOST)
     }
 
     pub(crate) fn doubtful_from(&self) -> Option<u64> {
