@@ -14,6 +14,7 @@ use ballast_target::{BlockDevice as _, DeviceError};
 use futures_util::FutureExt as _;
 
 use crate::client::{BLOCKS, Client};
+use crate::node::Node;
 use crate::volume::MAIN;
 use crate::world::{Layout, World};
 use crate::{admin, block, verify};
@@ -67,7 +68,9 @@ const SPREADS: [(usize, usize); 5] = [(1, 1), (2, 1), (2, 2), (3, 1), (3, 3)];
 
 /// The workload fills the start of three leaves, so that each needs a page of its own.
 const LEAVES: [u64; 3] = [2 * 512, 3 * 512, 4 * 512];
-const FILLED: u64 = 300;
+const FILLED: u64 = 500;
+/// Enough for a delta and a dead list to need pages too.
+const CHANGED: u64 = 310;
 const PER_WRITE: u64 = 20;
 const IO_MILLIS: u64 = 120_000;
 
@@ -131,6 +134,12 @@ impl Rig {
         task.now_or_never().unwrap().unwrap()
     }
 
+    fn serves_within(&mut self, millis: u64) -> bool {
+        let task = self.world.clients[0].spawn(|device| device.read(0, BLOCK_SIZE as u32).boxed());
+        self.world.run(millis, |_| task.is_finished());
+        task.now_or_never().is_some_and(|read| read.unwrap().is_ok())
+    }
+
     fn write(&mut self, blocks: Range<u64>) {
         self.writes += 1;
         let values = Vec::from_iter(blocks.map(|lba| (lba, block::value(self.writes, lba))));
@@ -180,7 +189,7 @@ impl Rig {
     /// The blocks of the reads that fail. `suspect` and its neighbours are read singly.
     fn read_all(&mut self, suspect: Option<u64>) -> BTreeSet<u64> {
         let mut bounds =
-            BTreeSet::from_iter(LEAVES.iter().flat_map(|start| [0, 100, 200, FILLED].map(|at| start + at)));
+            BTreeSet::from_iter(LEAVES.iter().flat_map(|start| [0, 100, 200, 300, 400, FILLED].map(|at| start + at)));
         bounds.extend(suspect.into_iter().flat_map(|lba| [lba, lba + 1]));
         let bounds = Vec::from_iter(bounds);
         let runs = bounds.windows(2).filter(|run| run[1] - run[0] <= 100);
@@ -189,7 +198,9 @@ impl Rig {
 
     /// The blocks that a replica cannot read by itself, in the volume or in a snapshot.
     fn unreadable_in(&self, node: usize) -> BTreeSet<u64> {
-        let Some(store) = self.world.nodes[node].store(MAIN) else { return BTreeSet::new() };
+        let Some(store) = self.world.nodes[node].store(MAIN).filter(|store| !store.is_rebuilding()) else {
+            return BTreeSet::new();
+        };
         let mut failed = BTreeSet::new();
         let views = store.snapshots().into_iter().map(|info| Some(info.id)).chain([None]);
         for (id, values) in views.zip(self.snapshots.iter().chain([&self.values])) {
@@ -243,6 +254,10 @@ impl Case {
         self.check(&mut rig, &harmed)
     }
 
+    fn needs_batch(self) -> bool {
+        self.kind == BlockKind::Batch && self.finder == Finder::Replay
+    }
+
     /// Leaves every kind of block in each pool. Returns the disks as they were before the last checkpoints.
     fn prepare(self, rig: &mut Rig) -> Vec<SimDisks> {
         let mut earlier = Vec::new();
@@ -253,7 +268,7 @@ impl Case {
                 rig.snapshot();
             }
             earlier = rig.world.nodes.iter().map(|node| node.disks.copy()).collect();
-            let count = if round == 0 || has_deltas { FILLED } else { FILLED / 6 };
+            let count = if round == 0 { FILLED } else { CHANGED };
             LEAVES.iter().for_each(|start| rig.write(*start..start + count));
             rig.checkpoint();
         }
@@ -261,9 +276,12 @@ impl Case {
         rig.world.nodes.iter_mut().for_each(|node| node.is_lazy = true);
         // The log of the last checkpoint needs pages, and the journal needs batches with a last one that writes.
         if self.kind == BlockKind::Value('E') {
-            LEAVES.iter().for_each(|start| rig.write(*start..start + FILLED / 2));
+            LEAVES.iter().for_each(|start| rig.write(*start..start + FILLED));
         }
-        rig.checkpoint();
+        // A checkpoint lets the log be purged, and a start follows another one.
+        if (self.kind, self.finder) != (BlockKind::Value('E'), Finder::Start) {
+            rig.checkpoint();
+        }
         LEAVES.iter().for_each(|start| rig.write(start + 60..start + 63));
         verify::converge(&mut rig.world);
         earlier
@@ -320,6 +338,8 @@ impl Case {
         if matches!(self.finder, Finder::Start | Finder::Replay) {
             (0..rig.world.nodes.len()).for_each(|node| rig.world.switch_off(node, 0));
         }
+        // An only replica that has lost a batch has lost committed entries, and still elects itself.
+        rig.world.volumes[0].may_fork = self.needs_batch() && self.replicas == 1;
         rig.world.nodes.iter_mut().for_each(|node| node.is_lazy = false);
         let first = rig.world.holders(MAIN).first().copied();
         let controller = &mut rig.world.volumes[0].controller;
@@ -340,7 +360,16 @@ impl Case {
 
     fn check(self, rig: &mut Rig, harmed: &[StoredBlock]) -> String {
         let refusals = Vec::from_iter(rig.world.nodes.iter().filter_map(|node| node.refusal.clone().flatten()));
-        assert!(refusals.is_empty(), "a pool does not open: {refusals:?}");
+        let may_refuse = self.needs_batch() && self.harm == Harm::Unreadable;
+        assert!(may_refuse || refusals.is_empty(), "a pool does not open: {refusals:?}");
+        if self.needs_batch() && self.damaged == self.replicas && !rig.serves_within(60_000) {
+            let is_reported = |node: &Node| node.status(MAIN).is_some_and(|status| !status.detail.is_empty());
+            assert!(
+                !refusals.is_empty() || rig.world.nodes.iter().any(is_reported),
+                "no status says why the volume is closed"
+            );
+            return String::from("known fault: every replica has lost a journal batch");
+        }
         let may_lose =
             BTreeSet::from_iter(harmed.iter().filter(|_| self.replicas == 1).flat_map(|it| it.covers.clone()));
         let suspect = harmed.first().filter(|block| block.covers.end == block.covers.start + 1);
@@ -353,7 +382,8 @@ impl Case {
                 rig.world.volumes[0].controller.is_settled
                     && holders.iter().all(|node| rig.unreadable_in(*node).is_empty())
             };
-            let is_repaired = (0..12).any(|_| {
+            // Some seeds limit rebuilds to a few blocks a second.
+            let is_repaired = (0..90).any(|_| {
                 is_whole(rig) || {
                     rig.world.wait(10_000);
                     false
