@@ -60,6 +60,8 @@ const COPIES: &str = "SIM_COPIES";
 const MATRIX: &str = "SIM_MATRIX";
 /// The name of a [`scenario::Aimed`] drill. If set, a seed runs that drill.
 const PATH: &str = "SIM_PATH";
+/// The drill of [`matrix`], which needs its own layout.
+const LAST_REPLICA: &str = "LastReplica";
 /// The name of each bug that can be planted, how to plant it, and the violation that counts as a catch.
 /// An assertion that a release build leaves out does not count.
 type Planted = (&'static str, fn(), &'static str);
@@ -111,9 +113,10 @@ fn main() -> ExitCode {
                 a_leader_whose_object_was_dropped_is_kept_or_replaced,
             ),
             ("two_leaders_do_not_end_a_change_on_opposite_sides", two_leaders_do_not_end_a_change_on_opposite_sides),
-            ("stored_stamps_expose_a_restored_majority", || drill_reaches(scenario::STORED_STAMPS, 10)),
-            ("a_rebuilt_clone_shares_the_blocks_of_its_origin", || drill_reaches(scenario::REBUILT_CLONE, 10)),
+            ("stored_stamps_expose_a_restored_majority", || drill_reaches(scenario::STORED_STAMPS.0, 10)),
+            ("a_rebuilt_clone_shares_the_blocks_of_its_origin", || drill_reaches(scenario::REBUILT_CLONE.0, 10)),
             ("one_bad_block_costs_at_most_what_it_describes", one_bad_block_costs_at_most_what_it_describes),
+            ("the_last_replica_serves_around_a_lost_leaf", || drill_reaches(LAST_REPLICA, 3)),
             ("planted_bugs_are_caught", planted_bugs_are_caught),
             ("the_last_good_copy_survives", the_last_good_copy_survives),
             ("undone_fixes_are_caught", undone_fixes_are_caught),
@@ -142,6 +145,8 @@ fn simulate(seed: u64, bug: &str) -> ExitCode {
     let is_set = |name| env::var_os(name).is_some();
     let summary = if is_set(IDLE) {
         idle::run(seed)
+    } else if env::var(PATH).is_ok_and(|path| path == LAST_REPLICA) {
+        format!("reached: {}", matrix::lose_a_leaf_of_the_last_replica(seed))
     } else if let Ok(path) = env::var(PATH) {
         format!("reached: {}", scenario::aim_at(seed, &path))
     } else if is_set(MATRIX) {
@@ -184,7 +189,7 @@ fn on_all_cores(seeds: impl Iterator<Item = u64> + Send, check: impl Fn(u64) + S
 }
 
 /// Runs seeds of the drill until `times` of them have reached its situation.
-fn drill_reaches((name, _): scenario::Aimed, times: usize) -> TestResult {
+fn drill_reaches(name: &str, times: usize) -> TestResult {
     let mut reached = Vec::new();
     for seed in 0..100 {
         let run = summary(child(seed, None)?.env(PATH, name));
@@ -200,15 +205,15 @@ fn drill_reaches((name, _): scenario::Aimed, times: usize) -> TestResult {
 }
 
 fn two_leaders_do_not_end_a_change_on_opposite_sides() -> TestResult {
-    drill_reaches(scenario::OPPOSITE_SIDES, 5)
+    drill_reaches(scenario::OPPOSITE_SIDES.0, 5)
 }
 
 fn a_damaged_uncommitted_entry_does_not_block_writes() -> TestResult {
-    drill_reaches(scenario::DAMAGED_ENTRY, 1)
+    drill_reaches(scenario::DAMAGED_ENTRY.0, 1)
 }
 
 fn a_purge_waits_for_a_stalled_stream_to_a_reverted_follower() -> TestResult {
-    drill_reaches(scenario::STALLED_STREAM, 10)
+    drill_reaches(scenario::STALLED_STREAM.0, 10)
 }
 
 fn a_leader_whose_object_was_dropped_is_kept_or_replaced() -> TestResult {
@@ -366,7 +371,7 @@ fn rewinds_match_the_recorded_history() -> TestResult {
 }
 
 fn points_that_a_full_pool_deleted_go_on_all_replicas() -> TestResult {
-    drill_reaches(scenario::SHED_POINTS, 1)
+    drill_reaches(scenario::SHED_POINTS.0, 1)
 }
 
 fn idle_groups_go_quiet_and_fail_over() -> TestResult {

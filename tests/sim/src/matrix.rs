@@ -102,6 +102,26 @@ pub(crate) fn run(number: u64) -> String {
     case.run(number)
 }
 
+/// One of two replicas loses a map leaf in a replay, and the other never returns. Returns whether the leaf was the volume's.
+pub(crate) fn lose_a_leaf_of_the_last_replica(seed: u64) -> bool {
+    let case =
+        Case { kind: BlockKind::Value('L'), harm: Harm::Zeroed, finder: Finder::Replay, replicas: 2, damaged: 1 };
+    let mut rig = Rig::new(seed, case.replicas);
+    let earlier = case.prepare(&mut rig);
+    let harmed = case.harm(&mut rig, &earlier);
+    let intact = rig.world.holders(MAIN).into_iter().find(|node| rig.world.nodes[*node].refusal.is_none()).unwrap();
+    for node in 0..rig.world.nodes.len() {
+        rig.world.nodes[node].is_lazy = false;
+        rig.world.switch_off(node, if node == intact { u64::MAX } else { 0 });
+    }
+    rig.world.wait(1000);
+    let failed = rig.read_all(None);
+    assert!(failed.iter().all(|lba| harmed[0].covers.contains(lba)), "a read outside the leaf fails");
+    rig.world.wait(2000);
+    assert!(failed.is_empty() || !rig.reported().is_empty(), "the status does not list the lost blocks");
+    !failed.is_empty()
+}
+
 /// The volume under a workload whose every value is known.
 struct Rig {
     world: World,

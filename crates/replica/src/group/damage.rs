@@ -40,7 +40,7 @@ pub(super) struct Damage {
     found: Mutex<Found>,
     /// Many reads may meet one damaged leaf.
     repairing_leaves: tokio::sync::Mutex<()>,
-    /// Whether the other replicas could not repair a map leaf in the last review.
+    /// Whether the other replicas could not repair a map leaf in the last attempt.
     has_unrepaired_leaf: AtomicBool,
 }
 
@@ -68,6 +68,14 @@ impl Damage {
         is_whole
     }
 
+    /// Returns whether there were damaged leaves, and all are repaired.
+    pub(super) async fn repair_all_leaves(&self, store: &Replica, directory: &Directory) -> bool {
+        let damaged = store.damaged_leaves();
+        let is_whole = self.repair_leaves(store, directory, &damaged).await;
+        self.has_unrepaired_leaf.store(!is_whole, Ordering::Relaxed);
+        is_whole && !damaged.is_empty()
+    }
+
     /// The first ranges, and the number of blocks.
     pub(super) fn report(&self) -> (Vec<DamagedRange>, u64) {
         let found = self.found();
@@ -85,8 +93,7 @@ impl Damage {
     pub(super) async fn review(&self, store: &Replica, view: &VolumeView, directory: &Directory) {
         let (mut remaining, mut lost, mut blocks) = (Vec::new(), BTreeSet::new(), 0);
         let known = store.known_damage();
-        let are_leaves_whole = self.repair_leaves(store, directory, &store.damaged_leaves()).await;
-        self.has_unrepaired_leaf.store(!are_leaves_whole, Ordering::Relaxed);
+        self.repair_all_leaves(store, directory).await;
         if let Some(last) = store.log_state().last {
             // A placeholder in the log is found only once it is written.
             _ = store.wait_durable(last.index).await;

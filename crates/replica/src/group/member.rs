@@ -635,7 +635,8 @@ impl Member {
         self.withdraw_because(&why.to_string()).await;
     }
 
-    pub(crate) async fn withdraw_because(&self, why: &str) {
+    /// Returns `true` if a last attempt has repaired the map instead.
+    pub(crate) async fn withdraw_because(&self, why: &str) -> bool {
         let since = tokio::time::Instant::now();
         self.quiet.note_request();
         let is_spare = |metrics: &openraft::RaftMetrics<Config>| {
@@ -644,10 +645,18 @@ impl Member {
         let is_decided =
             |metrics: &_| is_spare(metrics) || group_view(metrics, since).is_none_or(|group| group.voters.len() < 3);
         let metrics = self.raft.wait(Some(WITHDRAW_WAIT)).metrics(is_decided, "the other voters respond").await;
-        if metrics.is_ok_and(|metrics| is_spare(&metrics)) && self.withdrawn.set(why.to_string()).is_ok() {
+        if !metrics.is_ok_and(|metrics| is_spare(&metrics)) {
+            return false;
+        }
+        // An earlier attempt may have failed only because the others were absent or behind.
+        if self.damage.repair_all_leaves(self.store(), self.directory()).await {
+            return true;
+        }
+        if self.withdrawn.set(why.to_string()).is_ok() {
             tracing::error!(volume = %self.volume, %why, "replica stepped down because its map is corrupt; replace it");
             self.stop().await;
         }
+        false
     }
 
     /// Whether [`Member::withdraw`] stopped the member. A restart would not help.

@@ -247,7 +247,9 @@ impl Client {
     async fn request_vote(&self, op: Op) -> Result<VoteResponse<Config>, RPCError<Config>> {
         // A new connection's probe may reveal a loss, so it comes first.
         self.link().map_err(rpc_error)?.reach().await.map_err(rpc_error)?;
-        if loss_of(&self.network.store).is_some() || self.network.store.has_diverged() {
+        // A replica with lost leaves may be the last one that can serve the other blocks.
+        let store = &self.network.store;
+        if loss_of(store).is_some() || (store.has_diverged() && !store.has_lost_leaves()) {
             return Err(Withheld::Campaign.into());
         }
         response::decode_vote(&self.call(op).await?).map_err(bad_response)

@@ -236,7 +236,9 @@ async fn extents(member: &Member, id: u64, query: wire::Extents) -> VolumeRespon
 async fn read_failure(member: &Member, id: u64, error: &PoolError) -> VolumeResponse {
     let is_lost_here = matches!(error, PoolError::Corrupt { .. }) && member.store().has_lost_leaves();
     if is_lost_here || matches!(error, PoolError::BadMetadata { .. }) {
-        member.withdraw(error).await;
+        if member.withdraw_because(&error.to_string()).await {
+            return failure(id, Code::Unavailable, "the block map has just been repaired");
+        }
         if member.confirm_leadership().await && !member.has_withdrawn() {
             return failure(id, Code::Corrupt, error);
         }

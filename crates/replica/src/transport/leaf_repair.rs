@@ -17,7 +17,7 @@ use crate::model::settings::COMMIT_DELAY;
 /// The blocks of a leaf.
 const BLOCKS: usize = 512;
 /// A replica that responds may need a moment to apply the entries that this one has.
-const ATTEMPTS: u32 = 3;
+const ATTEMPTS: u32 = 4;
 /// How long this replica may take to apply the entries that the other one has.
 const APPLY_WAIT: Duration = Duration::from_secs(2);
 
@@ -29,7 +29,10 @@ pub(crate) async fn repair_leaf(store: &Replica, directory: &Directory, lba: Lba
     }
     let mut last = FilledLeaf::default();
     'gaps: for gap in store.leaf_gaps(lba).await? {
-        for _ in 0..ATTEMPTS {
+        for attempt in 0..ATTEMPTS {
+            if attempt > 0 {
+                tokio::time::sleep(COMMIT_DELAY * 4_u32.pow(attempt)).await;
+            }
             let mut fetches: FuturesUnordered<_> = others.iter().map(|link| fetch(store, link, lba, &gap)).collect();
             let mut has_copy = false;
             while let Some(response) = fetches.next().await {
@@ -46,7 +49,6 @@ pub(crate) async fn repair_leaf(store: &Replica, directory: &Directory, lba: Lba
             if !has_copy {
                 break;
             }
-            tokio::time::sleep(2 * COMMIT_DELAY).await;
         }
     }
     // A leaf that a clone inherits has no gap of its own.
