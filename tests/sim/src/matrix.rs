@@ -247,7 +247,10 @@ impl Rig {
         self.world.wait(3000);
     }
 
+    /// Cuts the power once no checkpoint is due. A real pool starts one at once.
     fn restart(&mut self) {
+        let is_idle = |node: &Node| node.process.as_ref().is_none_or(|process| !process.pool.wants_checkpoint());
+        self.world.run(5000, |world| world.nodes.iter().all(is_idle));
         (0..self.world.nodes.len()).for_each(|node| self.world.switch_off(node, 0));
         self.world.wait(1000);
     }

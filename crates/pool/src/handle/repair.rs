@@ -108,6 +108,8 @@ impl Replica {
     pub fn note_damage(&self, lba: Lba, crc: u32) {
         self.change(|rs| rs.note_damaged(lba.0, crc));
         self.pool().engine().state().schedule_checkpoint();
+        // Otherwise a crash could hide the damage until the next scrub.
+        self.request_checkpoint();
     }
 
     /// Removes a block from [`Replica::known_damage`].
