@@ -88,7 +88,7 @@ async fn was_restored(pool: &Pool, file: Option<&Path>) -> Result<bool, PoolErro
     let was_restored = pool.check_stored_stamp(Stamp::new(stored.opening, stored.batch)).await?;
     if was_restored {
         tracing::error!(
-            "this pool has lost writes that it had acknowledged: its disks were restored from an older copy"
+            "this pool has lost writes that it had acknowledged: its disks were reverted to an older copy"
         );
     }
     Ok(was_restored)
