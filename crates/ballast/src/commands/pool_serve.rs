@@ -87,9 +87,7 @@ async fn was_restored(pool: &Pool, file: Option<&Path>) -> Result<bool, PoolErro
     let Some(stored) = stored.filter(|stored| stored.pool == pool.id()) else { return Ok(false) };
     let was_restored = pool.check_stored_stamp(Stamp::new(stored.opening, stored.batch)).await?;
     if was_restored {
-        tracing::error!(
-            "this pool has lost writes that it had acknowledged: its disks were reverted to an older copy"
-        );
+        tracing::error!("this pool has lost writes that it had acknowledged: its disks were reverted to an older copy");
     }
     Ok(was_restored)
 }
