@@ -215,11 +215,10 @@ async fn status_shows_unknown_instead_of_stale_values() {
     let fixture = Fixture::new();
     let mut session = fixture.all_up().await;
     session.create("demo", 3).await.unwrap();
-    for pool in &fixture.pools {
+    // A leader that still responded could vouch for the pool that hangs.
+    for (pool, role) in fixture.pools.iter().zip(["leader", "follower", "follower"]) {
         for replica in pool.state().replicas.values_mut() {
-            if replica.role == "learner" {
-                replica.role = "follower".to_owned();
-            }
+            (replica.role, replica.term) = (role.to_owned(), 1);
             for member in &mut replica.members {
                 (member.in_contact, member.matched_index) = (Some(true), Some(1));
             }
