@@ -4,12 +4,12 @@ use std::fs;
 
 use anyhow::{Result, ensure};
 use ballast_tests::cluster::Cluster;
-use ballast_tests::process::{self, WAIT_TIMEOUT};
 use ballast_tests::runner::{Outcome, TestResult};
 use ballast_tests::skip_if;
 use serde_json::Value;
 
 use super::damage::{copy, rot};
+use super::repair::corrupt_map;
 use crate::support::{Degraded, ballast, expect_patterns, io, no_qemu, refused, start, wait_status};
 
 fn backup(cluster: &Cluster, line: &str) -> Result<String> {
@@ -84,10 +84,6 @@ pub(crate) fn a_restored_only_replica_is_noticed_after_a_restart() -> TestResult
     copy(&pool, &old)?;
     cluster.up()?;
     io(&url, "write -P 2", 0..2)?;
-    let stamp = cluster.data_dir().join("stamps/pool-0");
-    let before = fs::read(&stamp).ok();
-    let has_moved = || io(&url, "write -P 2", 0..2).is_ok() && fs::read(&stamp).ok() != before;
-    ensure!(process::wait_until(WAIT_TIMEOUT, has_moved), "no stamp is stored");
     cluster.stop()?;
     fs::remove_dir_all(&pool)?;
     fs::rename(old, pool)?;
@@ -99,5 +95,47 @@ pub(crate) fn a_restored_only_replica_is_noticed_after_a_restart() -> TestResult
     ballast(&cluster, "volume salvage v --from pool-0 --yes")?;
     wait_status(&cluster, "the salvaged volume serves", is("Healthy"))?;
     io(&url, "read -P 1", 0..2)?;
+    Ok(Outcome::Passed)
+}
+
+pub(crate) fn a_clone_lists_the_lost_block_that_it_inherits() -> TestResult {
+    skip_if!(no_qemu());
+    let mut cluster = start(1, 1)?;
+    io(&cluster.url("v"), "write -P 71", 0..1)?;
+    ballast(&cluster, "volume snapshot create v s")?;
+    ballast(&cluster, "volume clone v s w")?;
+    cluster.stop()?;
+    rot(&cluster, "pool-0", 71)?;
+    let _up = Degraded::up(&cluster)?;
+    wait_status(&cluster, "both are served", |status| status["volumes"][1]["target_state"] == "online")?;
+    ballast(&cluster, "pool scrub start")?;
+    wait_status(&cluster, "both list it", |status| {
+        (0..2).all(|at| status["volumes"][at]["detail"].to_string().contains("4 KiB at offset"))
+    })?;
+    Ok(Outcome::Passed)
+}
+
+pub(crate) fn a_damaged_map_page_is_listed_for_as_long_as_a_view_shows_it() -> TestResult {
+    skip_if!(no_qemu());
+    let mut cluster = start(1, 1)?;
+    let url = cluster.url("v");
+    io(&url, "write -P 1", 0..1)?;
+    io(&url, "write -P 2", 1..2)?;
+    ballast(&cluster, "volume snapshot create v s")?;
+    ballast(&cluster, "volume clone v s w")?;
+    io(&url, "write -P 3", 0..2)?;
+    io(&cluster.url("w"), "write -P 4", 0..2)?;
+    cluster.stop()?;
+    corrupt_map(&cluster, "pool-0")?;
+    let _up = Degraded::up(&cluster)?;
+    wait_status(&cluster, "it is served", |status| status["volumes"][0]["target_state"] == "online")?;
+
+    ballast(&cluster, "volume snapshot rollback v s")?;
+    wait_status(&cluster, "the volume's range is listed", |status| {
+        status["volumes"][0]["detail"].to_string().contains("offset 0 of the volume")
+    })?;
+    io(&url, "write -P 5", 0..2)?;
+    ballast(&cluster, "volume snapshot delete v s")?;
+    wait_status(&cluster, "nothing is lost", is("Healthy"))?;
     Ok(Outcome::Passed)
 }

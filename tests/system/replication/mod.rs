@@ -39,6 +39,11 @@ pub(crate) const TESTS: &[Test] = &[
         copies::a_former_member_does_not_resurrect_a_deleted_volume,
     ),
     ("a_backup_repairs_only_the_blocks_that_it_holds", lost_blocks::a_backup_repairs_only_the_blocks_that_it_holds),
+    ("a_clone_lists_the_lost_block_that_it_inherits", lost_blocks::a_clone_lists_the_lost_block_that_it_inherits),
+    (
+        "a_damaged_map_page_is_listed_for_as_long_as_a_view_shows_it",
+        lost_blocks::a_damaged_map_page_is_listed_for_as_long_as_a_view_shows_it,
+    ),
     ("the_second_before_a_wipe_outlasts_the_window", lost_blocks::the_second_before_a_wipe_outlasts_the_window),
     (
         "a_restored_only_replica_is_noticed_after_a_restart",

@@ -34,6 +34,14 @@ pub(super) async fn run(args: PoolExportArgs) -> anyhow::Result<()> {
             range.start
         ));
     }
+    if let Some(range) = replica.unreached() {
+        progress(&format!(
+            "the rebuild of this replica was interrupted: {} bytes at offset {} are zeroes or outdated, and the rest may \
+             lack recent writes",
+            range.end - range.start,
+            range.start
+        ));
+    }
     progress(&format!("exported volume {} as of log entry {} to {path}", args.volume, replica.applied_index()));
     Ok(())
 }

@@ -26,7 +26,7 @@ mod rewind;
 mod salvage;
 mod scrub;
 mod snapshots;
-mod stamps;
+pub(crate) mod stamps;
 pub mod standalone;
 mod standby;
 mod status;

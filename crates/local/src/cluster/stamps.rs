@@ -27,25 +27,32 @@ pub(super) async fn stamp_loop(cluster: Arc<Cluster>) {
     let mut seen: HashMap<String, Seen> = HashMap::new();
     loop {
         tokio::time::sleep(INTERVAL).await;
-        let running = cluster.pools().filter(|node| node.is_running());
-        let reports = running.map(async |node| Some((&node.name, node.rpc.brief_report(None).await.ok()?)));
-        for (name, report) in futures_util::future::join_all(reports).await.into_iter().flatten() {
-            let seen = seen.entry(name.clone()).or_default();
-            for dropped in report.dropped_writes.iter().filter(|dropped| !seen.dropped.contains(dropped)) {
-                tracing::warn!(pool = name, "{}", describe_dropped(dropped));
-            }
-            let pool = report.status.as_ref().and_then(|status| PoolId::from_slice(&status.pool).ok());
-            if let Some(stamp) =
-                pool.and_then(|pool| StoredStamp::of(pool, &report)).filter(|it| Some(*it) != seen.stamp)
-            {
-                let (directory, file) = (cluster.dir.stamps(), name.clone());
-                match tokio::task::spawn_blocking(move || store(&directory, &file, stamp)).await {
-                    Ok(Ok(())) => seen.stamp = Some(stamp),
-                    failed => tracing::debug!(pool = name, ?failed, "cannot store the pool's stamp"),
-                }
-            }
-            seen.dropped = report.dropped_writes;
+        collect(&cluster, &mut seen).await;
+    }
+}
+
+/// Call it once the targets have stopped, so that the stamps cover every write.
+pub(crate) async fn store_last_stamps(cluster: &Cluster) {
+    collect(cluster, &mut HashMap::new()).await;
+}
+
+async fn collect(cluster: &Cluster, seen: &mut HashMap<String, Seen>) {
+    let running = cluster.pools().filter(|node| node.is_running());
+    let reports = running.map(async |node| Some((&node.name, node.rpc.brief_report(None).await.ok()?)));
+    for (name, report) in futures_util::future::join_all(reports).await.into_iter().flatten() {
+        let seen = seen.entry(name.clone()).or_default();
+        for dropped in report.dropped_writes.iter().filter(|dropped| !seen.dropped.contains(dropped)) {
+            tracing::warn!(pool = name, "{}", describe_dropped(dropped));
         }
+        let pool = report.status.as_ref().and_then(|status| PoolId::from_slice(&status.pool).ok());
+        if let Some(stamp) = pool.and_then(|pool| StoredStamp::of(pool, &report)).filter(|it| Some(*it) != seen.stamp) {
+            let (directory, file) = (cluster.dir.stamps(), name.clone());
+            match tokio::task::spawn_blocking(move || store(&directory, &file, stamp)).await {
+                Ok(Ok(())) => seen.stamp = Some(stamp),
+                failed => tracing::debug!(pool = name, ?failed, "cannot store the pool's stamp"),
+            }
+        }
+        seen.dropped = report.dropped_writes;
     }
 }
 

@@ -58,11 +58,12 @@ impl Supervisor {
     }
 
     /// Stops all children, and returns when they have exited.
-    pub(crate) async fn stop(self, grace: Duration) {
+    pub(crate) async fn stop(self, grace: Duration, before_pools: impl Future<Output = ()>) {
         let (targets, pools): (Vec<_>, Vec<_>) =
             self.processes.into_iter().partition(|process| process.spec.kind == ProcessKind::Target);
         // Together, because either would hand its volumes over to the other.
         futures_util::future::join_all(targets.into_iter().map(|process| process.stop(grace))).await;
+        before_pools.await;
         futures_util::future::join_all(pools.into_iter().map(|process| process.stop(grace))).await;
     }
 }

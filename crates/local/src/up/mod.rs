@@ -350,7 +350,7 @@ impl Running {
         // Stop the tasks first, so that no command runs and no stopping process is treated as
         // crashed.
         self.tasks.shutdown().await;
-        self.supervisor.stop(STOP_GRACE).await;
+        self.supervisor.stop(STOP_GRACE, crate::cluster::stamps::store_last_stamps(&self.cluster)).await;
         for name in self.cluster.nodes().iter().map(|node| node.name.as_str()) {
             let path: PathBuf = self.dir.socket(name);
             if let Err(error) = crate::protocol::remove_socket(&path) {

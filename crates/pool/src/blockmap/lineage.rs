@@ -59,7 +59,7 @@ pub(crate) struct Lineage {
     pub(crate) held_for_readers: u64,
     /// Counts the blocks born after `uncounted_upto` that snapshots have kept since the pool was opened.
     pub(crate) displaced: u64,
-    pub(super) uncounted_upto: Option<u64>,
+    pub(crate) uncounted_upto: Option<u64>,
     /// Blocks of the head that belong to the origin.
     pub(crate) inherited: u64,
     pub(crate) origin: Option<Origin>,

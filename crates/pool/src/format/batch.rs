@@ -59,6 +59,17 @@ pub(crate) enum StoredOp {
 }
 
 impl StoredOp {
+    /// Whether it may change any of these blocks.
+    pub(crate) fn may_change(&self, blocks: &std::ops::Range<u64>) -> bool {
+        let overlaps = |lba: u64, count: u64| lba < blocks.end && blocks.start < lba.saturating_add(count);
+        match self {
+            Self::Write { lba, crcs, .. } => overlaps(*lba, crcs.len() as u64),
+            Self::Unmap { lba, count } => overlaps(*lba, *count),
+            Self::Rollback(_) => true,
+            Self::None | Self::Snapshot(_) | Self::DropSnapshot(_) => false,
+        }
+    }
+
     /// The blocks of a write, with their addresses in the volume and this birth.
     pub(crate) fn blocks(&self, birth: u64) -> impl Iterator<Item = (u64, MapEntry)> {
         let write = match self {

@@ -85,6 +85,19 @@ impl Replica {
         .await
     }
 
+    /// The other replicas in this pool that may share this one's blocks.
+    #[doc(hidden)]
+    pub fn relatives(&self) -> Vec<Replica> {
+        let volumes = {
+            let (own, state) = (self.slot(), self.pool().engine().state());
+            let origin = |slot: &u32| state.replicas().get(*slot)?.map().lineage().origin.map(|origin| origin.slot);
+            let root = std::iter::successors(Some(own), origin).last().unwrap_or(own);
+            state.replicas().heirs_of(root)
+        };
+        let others = volumes.into_iter().filter(|(_, volume)| *volume != self.volume());
+        others.filter_map(|(_, volume)| self.pool().replica(volume).ok()).collect()
+    }
+
     /// Whether lost blocks have replaced a damaged map leaf. The replica then counts as diverged.
     #[doc(hidden)]
     pub fn has_lost_leaves(&self) -> bool {

@@ -118,6 +118,26 @@ impl Replica {
         self.with_state(|rs| rs.map().lineage().displaced).unwrap_or(0)
     }
 
+    /// Unlike [`Self::displaced_blocks`], this survives a restart.
+    #[doc(hidden)]
+    pub async fn displaced_since(&self, id: SnapshotId) -> Result<accounting::Displaced, PoolError> {
+        self.blocking(move |engine, slot| accounting::displaced_since(engine, slot, id)).await
+    }
+
+    /// Whether any block was written or trimmed after a snapshot.
+    #[doc(hidden)]
+    pub async fn has_changed_since(&self, id: SnapshotId) -> Result<bool, PoolError> {
+        let generation = self.with_state(|rs| rs.map().lineage().find(id).map(|found| found.generation)).flatten();
+        let Some(generation) = generation else { return Ok(false) };
+        self.blocking(move |engine, slot| Ok(!paging::leaves_since(engine, slot, generation)?.is_empty())).await
+    }
+
+    /// The index of the last rollback, or 0.
+    #[doc(hidden)]
+    pub fn rolled_back_at(&self) -> u64 {
+        self.with_state(|rs| rs.changes().rolled_back).unwrap_or(0)
+    }
+
     /// From now on, [`Self::displaced_blocks`] leaves out the blocks that this snapshot shows.
     pub fn count_displaced_after(&self, snapshot: Option<SnapshotId>) {
         self.change(|rs| rs.count_displaced_after(snapshot));

@@ -62,3 +62,29 @@ pub(crate) fn unique_blocks(engine: &Engine, slot: u32) -> Result<Vec<(SnapshotI
         }
     }
 }
+
+/// The blocks that have left the volume since a snapshot.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Displaced {
+    /// All of them.
+    pub all: u64,
+    /// Those that [`crate::Replica::displaced_blocks`] counts.
+    pub counted: u64,
+}
+
+/// A leader's first write waits for this, so it reads a bounded part of the lists, and may miss what a checkpoint is storing.
+pub(crate) fn displaced_since(engine: &Engine, slot: u32, id: SnapshotId) -> Result<Displaced> {
+    const MAX_PIECES: usize = 1024;
+    let (first, uncounted_upto, mut births) = {
+        let state = engine.state();
+        let lineage = state.replicas().live(slot)?.map().lineage();
+        let Some(first) = lineage.find(id).map(|found| found.generation + 1) else { return Ok(Displaced::default()) };
+        let recent = lineage.dead.iter().filter(|(generation, _)| *generation >= first);
+        (first, lineage.uncounted_upto, Vec::from_iter(recent.map(|(_, block)| block.birth)))
+    };
+    for (_, value) in engine.meta.scan(&dead_key(slot, first, 0), &dead_key(slot, u32::MAX, u64::MAX), MAX_PIECES)? {
+        births.extend(decode_piece(slot, &value)?.blocks.iter().map(|block| block.birth));
+    }
+    let counted = births.iter().filter(|birth| Some(**birth) > uncounted_upto).count();
+    Ok(Displaced { all: births.len() as u64, counted: counted as u64 })
+}

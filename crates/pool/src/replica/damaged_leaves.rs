@@ -29,7 +29,8 @@ pub(crate) fn restore_from_memory(engine: &Engine, keys: &[Vec<u8>]) -> Result<u
             engine.signals.checkpointer.notify_all();
             restored += 1;
         } else {
-            damaged_views(engine, slot, number)?;
+            let heirs = engine.state().replicas().heirs_of(slot);
+            heirs.into_iter().try_for_each(|(heir, _)| damaged_views(engine, heir, number).map(drop))?;
         }
     }
     Ok(restored)

@@ -45,8 +45,8 @@ pub struct LeafCopy {
 pub struct LeafGap {
     /// A snapshot that shows it; `None` if only the volume does.
     pub snapshot: Option<SnapshotId>,
-    /// The last entry that was applied when it was found.
-    pub applied: u64,
+    /// The volume has had what is missing since this entry.
+    since: u64,
     slot: u32,
     number: u64,
     version: u32,
@@ -118,10 +118,14 @@ pub(crate) fn gaps(engine: &Engine, slot: u32, number: u64) -> Result<Vec<LeafGa
     if engine.state().replicas().live(slot)?.map().has_leaf(number) {
         checkpoint::run(engine)?;
     }
+    match paging::load_leaf(engine, slot, number) {
+        Ok(()) | Err(PoolError::BadMetadata { .. }) => {}
+        Err(error) => return Err(error),
+    }
     let _exclusive = engine.exclude_checkpoints();
     let mut versions =
         Vec::from_iter(version_keys(&*engine.meta, slot, number)?.into_iter().map(|(version, _)| version));
-    let (snapshots, head, applied, birth, rolled_back) = {
+    let (snapshots, head, since, birth, rolled_back) = {
         let state = engine.state();
         let rs = state.replicas().live(slot)?;
         if !is_exact(rs) {
@@ -130,7 +134,10 @@ pub(crate) fn gaps(engine: &Engine, slot: u32, number: u64) -> Result<Vec<LeafGa
         versions.extend(rs.map().versions_in_memory(number));
         let (lineage, applied) = (rs.map().lineage(), rs.applied_index().unwrap_or(0));
         let head = rs.map().leaf(number).cloned();
-        (lineage.snapshots.clone(), head, applied, lineage.base + applied, rs.changes().rolled_back)
+        let has_lost_blocks = head.as_ref().is_some_and(|leaf| leaf.entries.iter().any(MapEntry::is_lost));
+        // A replica that has applied nothing is empty, even if the volume is a clone.
+        let since = rs.leaf_unchanged_since(number, has_lost_blocks).min(applied).max(1);
+        (lineage.snapshots.clone(), head, since, lineage.base + applied, rs.changes().rolled_back)
     };
     versions.sort_unstable();
     versions.dedup();
@@ -148,7 +155,7 @@ pub(crate) fn gaps(engine: &Engine, slot: u32, number: u64) -> Result<Vec<LeafGa
             None => stored(engine, slot, number, version)?,
         };
         if seen.as_ref().is_none_or(|leaf| leaf.entries.iter().any(MapEntry::is_lost)) {
-            found.push(LeafGap { snapshot, applied, slot, number, version, is_head, birth, rolled_back, seen });
+            found.push(LeafGap { snapshot, since, slot, number, version, is_head, birth, rolled_back, seen });
         }
         if found.len() == MAX_GAPS {
             break;
@@ -159,13 +166,13 @@ pub(crate) fn gaps(engine: &Engine, slot: u32, number: u64) -> Result<Vec<LeafGa
 }
 
 impl LeafGap {
-    /// Whether `copy` shows what the gap should. A copy of the volume's leaf does if it was made between the discovery of
-    /// the gap and now, for every block that has not been written in that time.
+    /// Whether `copy` shows what the gap should. A copy of the volume's leaf does if it was made after the leaf's last
+    /// change before the discovery of the gap, and not later than now, for every block that has not been written since.
     fn is_filled_by(&self, copy: &LeafCopy, state: &State) -> bool {
         state.replicas().live(self.slot).is_ok_and(|rs| {
             let is_same_view = match self.snapshot {
                 Some(id) => rs.map().lineage().find(id).is_some(),
-                None => self.applied <= copy.applied && Some(copy.applied) <= rs.applied_index(),
+                None => self.since <= copy.applied && Some(copy.applied) <= rs.applied_index(),
             };
             is_same_view && is_exact(rs) && rs.changes().rolled_back == self.rolled_back
         })

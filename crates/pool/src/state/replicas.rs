@@ -200,6 +200,11 @@ impl Replicas {
         if let Ok(own) = self.live(slot) {
             return vec![(slot, own.volume())];
         }
+        self.heirs_of(slot)
+    }
+
+    /// A slot, if it is live, and the live clones that descend from it.
+    pub(crate) fn heirs_of(&self, slot: u32) -> Vec<(u32, VolumeId)> {
         let origin = |slot: &u32| self.get(*slot)?.map().lineage().origin.map(|origin| origin.slot);
         let descends =
             |replica: &&ReplicaState| std::iter::successors(Some(replica.slot()), origin).any(|at| at == slot);

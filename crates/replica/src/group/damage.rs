@@ -5,8 +5,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use ballast_api::Lba;
 use ballast_api::control::DamagedRange;
+use ballast_api::{BlockCount, Lba};
 use ballast_pool::{PoolError, Replica};
 use futures_util::{StreamExt as _, stream};
 use tokio::time::Instant;
@@ -101,22 +101,31 @@ impl Damage {
         let is_full = known.len() == Replica::MAX_KNOWN_DAMAGE;
         let retry = |(lba, crc)| async move { (lba, crc, repair(store, directory, lba, crc).await) };
         let results: Vec<_> = stream::iter(known).map(retry).buffered(PARALLEL_REPAIRS).collect().await;
-        let (mut repaired, mut leaf) = (Vec::new(), 0..0);
+        let (mut repaired, mut leaf, mut is_leaf_shown) = (Vec::new(), 0..0, false);
         for (lba, crc, result) in results {
             if matches!(result, Ok(true)) {
                 repaired.push((lba, crc));
                 continue;
             }
-            remaining.push((lba, crc));
             if matches!(result, Err(PoolError::BadMetadata { .. })) {
                 if !leaf.contains(&lba.0) {
-                    let views;
-                    (leaf, views) = store.damaged_leaf(lba).await.unwrap_or_default();
-                    blocks += leaf.end - leaf.start;
+                    let Ok((range, views)) = store.damaged_leaf(lba).await else {
+                        remaining.push((lba, crc));
+                        continue;
+                    };
+                    (leaf, is_leaf_shown) = (range, !views.is_empty());
+                    blocks += if is_leaf_shown { leaf.end - leaf.start } else { 0 };
                     lost.extend(views.into_iter().flat_map(|snapshot| leaf.clone().map(move |lba| (snapshot, lba))));
                 }
+                // The damaged version may be a snapshot's, and hide that the volume has lost this block too.
+                let is_lost = store.read(lba, BlockCount(1)).await.is_err();
+                blocks += u64::from(is_lost && !is_leaf_shown);
+                lost.extend(is_lost.then_some((None, lba.0)));
+                // A deleted snapshot that a clone keeps harms only that clone, which has its own list.
+                if is_lost || is_leaf_shown { &mut remaining } else { &mut repaired }.push((lba, crc));
                 continue;
             }
+            remaining.push((lba, crc));
             // A block that only the log still has harms no reader.
             let views = store.damaged_views(lba, crc).await.unwrap_or_default();
             blocks += u64::from(!views.is_empty());

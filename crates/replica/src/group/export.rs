@@ -91,6 +91,13 @@ impl StoppedReplica {
         self.0.applied().map_or(0, |mark| mark.index)
     }
 
+    /// For a half-rebuilt replica, the bytes that its rebuild has not reached. They are missing or outdated.
+    #[doc(hidden)]
+    pub fn unreached(&self) -> Option<Range<u64>> {
+        let blocks = self.0.config().blocks;
+        (!self.0.is_consistent()).then(|| BlockCount(self.0.first_unreached().min(blocks.0)).bytes()..blocks.bytes())
+    }
+
     /// Writes the volume to an empty file, leaving holes for zeroes. With `skip_damaged`, unreadable
     /// blocks become holes too, and their byte ranges are returned.
     pub async fn write_image(&self, image: &File, skip_damaged: bool) -> Result<Vec<Range<u64>>, ExportError> {

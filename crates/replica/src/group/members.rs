@@ -446,6 +446,12 @@ async fn repair_scrub_findings(mut damages: mpsc::Receiver<Damage>, members: Wea
             let member = members.get(damage.volume);
             let directory = member.as_ref().map_or(members.directory(), |member| member.directory());
             let _ = repair(&store, directory, damage.lba, damage.crc).await;
+            // A scrub reads a shared block once, but the status of every clone must list it.
+            for clone in store.relatives() {
+                if clone.damaged_versions(damage.lba, damage.crc).await.is_ok_and(|versions| !versions.is_empty()) {
+                    clone.note_damage(damage.lba, damage.crc);
+                }
+            }
         }
     }
 }

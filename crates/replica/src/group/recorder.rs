@@ -22,6 +22,8 @@ struct State {
     recording: Option<((u64, u16), Recording)>,
     /// The term of the last look at the pool's count of displaced blocks, and that count at the last point.
     counted: Option<(u64, u64)>,
+    /// The blocks that were displaced since the last point, but before that look.
+    inherited: u64,
     short_at: Option<Instant>,
     shed_at: Option<Instant>,
     /// The age in seconds of the youngest point that was deleted inside the window, and when that was.
@@ -75,17 +77,25 @@ impl Recorder {
         self.written.fetch_add(blocks, Ordering::Relaxed);
     }
 
-    /// The blocks since the last point, given the pool's `total` of displaced ones. A new term starts from 0.
+    /// The blocks since the last point, given the pool's `total` of displaced ones.
     pub(super) fn counts(&self, term: u64, total: u64) -> Counts {
-        let counted = &mut self.state().counted;
+        let State { counted, inherited, .. } = &mut *self.state();
         let (_, before) = *counted.insert(counted.filter(|(when, _)| *when == term).unwrap_or((term, total)));
-        Counts { written: self.written.load(Ordering::Relaxed), displaced: total.saturating_sub(before) }
+        Counts { written: self.written.load(Ordering::Relaxed), displaced: *inherited + total.saturating_sub(before) }
+    }
+
+    /// Continues with the blocks that earlier leaders have changed since the last point.
+    pub(super) fn inherit_counts(&self, term: u64, total: u64, counts: Counts) {
+        let mut state = self.state();
+        (state.counted, state.inherited) = (Some((term, total)), counts.displaced);
+        self.written.store(counts.written, Ordering::Relaxed);
     }
 
     /// Returns the blocks written and displaced since the last point, and starts to count for the next.
     pub(super) fn take_counts(&self, term: u64, total: u64) -> Counts {
         let counts = self.counts(term, total);
-        self.state().counted = Some((term, total));
+        let mut state = self.state();
+        (state.counted, state.inherited) = (Some((term, total)), 0);
         Counts { written: self.written.swap(0, Ordering::Relaxed), ..counts }
     }
 

@@ -70,6 +70,7 @@ async fn take_point(member: &Member, leader: LeaderId, occasion: Occasion) -> Re
         if !member.confirm_leadership().await {
             return Err(NotLeading);
         }
+        inherit_counts(member, term).await;
     }
     let Some(policy) = member.view().policy().filter(|policy| policy.is_recording()) else { return Ok(()) };
     let situation = situation(member);
@@ -97,6 +98,14 @@ async fn take_point(member: &Member, leader: LeaderId, occasion: Occasion) -> Re
     recorder.set_recording(term, policy.period, next);
     recorder.announce(false);
     Ok(())
+}
+
+/// A wipe or a burst may have begun under the last leader.
+async fn inherit_counts(member: &Member, term: u64) {
+    let (store, Some(newest)) = (member.store(), points(member).pop()) else { return };
+    let Ok(displaced) = store.displaced_since(newest.point.id()).await else { return };
+    let written = (displaced.all + store.usage().mapped).saturating_sub(newest.mapped);
+    member.recorder().inherit_counts(term, store.displaced_blocks(), Counts { written, displaced: displaced.counted });
 }
 
 /// The points as applied here.

@@ -150,7 +150,8 @@ impl GroupView {
 
     /// Whether the other voters that are responsive and caught up form a majority.
     pub fn can_do_without(&self, replica: ReplicaId) -> bool {
-        let least = self.last.saturating_sub(CAUGHT_UP).max(self.witness_matched());
+        // A new leader knows nothing about a member's log until that has matched an entry.
+        let least = self.last.saturating_sub(CAUGHT_UP).max(self.witness_matched()).max(1);
         let is_fit = |member: &&MemberView| member.in_contact && member.matched >= least;
         let others = self.voters.iter().filter(|id| **id != replica).filter_map(|id| self.members.get(id));
         !self.joint && 2 * others.filter(is_fit).count() > self.voters.len()

@@ -25,7 +25,7 @@ const APPLY_WAIT: Duration = Duration::from_secs(2);
 pub(crate) async fn repair_leaf(store: &Replica, directory: &Directory, lba: Lba) -> Result<bool, PoolError> {
     let others = directory.data_members();
     if others.is_empty() {
-        return Ok(false);
+        return Ok(!store.has_lost_leaves() && store.damaged_leaf(lba).await?.1.is_empty());
     }
     let mut last = FilledLeaf::default();
     'gaps: for gap in store.leaf_gaps(lba).await? {

@@ -524,10 +524,30 @@ async fn with_damaged_map(replicas: usize) -> (Group, usize, Client) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_with_a_damaged_map_steps_down() {
+async fn a_leader_repairs_its_damaged_map_for_a_read() {
     // On a busy machine, the leader may change before the read.
     for _ in 0..3 {
         let (group, leader, mut client) = with_damaged_map(3).await;
+        let read = client.read(7, 1).await;
+        assert!(group.status(leader).await.is_some_and(|status| status.role != "failed"));
+        drop(client);
+        group.stop().await;
+        if read == Ok(block(7, 1)) {
+            return;
+        }
+    }
+    panic!("the read never succeeded");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_leader_whose_damaged_map_cannot_be_repaired_steps_down() {
+    // On a busy machine, the leader may change before the read.
+    for _ in 0..3 {
+        let (group, leader, mut client) = with_damaged_map(3).await;
+        // A replica gives no copy of a leaf with a damaged block.
+        for (_, node) in group.nodes.iter().enumerate().filter(|(at, _)| *at != leader) {
+            damage(&node.device, offsets_of(&node.device, &[block(300, 1)]).await[0]);
+        }
         let _ = client.read(7, 1).await;
         // Longer than the restart delay of a stopped member.
         tokio::time::sleep(Duration::from_secs(4)).await;

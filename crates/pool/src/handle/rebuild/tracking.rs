@@ -21,6 +21,14 @@ impl Replica {
         self.with_state(|rs| rs.changes().newest).unwrap_or(0)
     }
 
+    /// For a replica that is not [consistent](Self::is_consistent): the first block that its newest pass has not reached.
+    /// If no pass is under way, any block may be outdated, so that is 0.
+    #[doc(hidden)]
+    pub fn first_unreached(&self) -> u64 {
+        let reached = self.with_state(|rs| Some(rs.changes().rebuild.as_ref()?.first()?.end)).flatten();
+        reached.filter(|end| *end != u64::MAX).unwrap_or(0)
+    }
+
     /// Whether applying the whole log gives a state that the volume really had. That is not so
     /// during a rebuild, and until the entries written meanwhile have arrived.
     pub fn is_consistent(&self) -> bool {

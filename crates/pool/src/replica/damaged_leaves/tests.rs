@@ -266,6 +266,28 @@ fn a_copy_of_another_log_index_does_not_fill_a_leaf() {
     assert_eq!([0, 1].map(|lba| content(&one, lba)), [Some(2), Some(0)]);
 }
 
+#[test]
+fn a_lagging_replica_fills_lost_blocks_only_if_it_has_their_last_write() {
+    let ((disks, first), (_source_disks, second)) = (pool(), pool());
+    let (one, source) = (replica(&first, 1, 2), replica(&second, 1, 2));
+    let mut copies = Vec::new();
+    for op in [write(0, 2, 1), write(1, 1, 2), write(LEAF_BLOCKS, 1, 3)] {
+        run(&first, &one, [op.clone()]);
+        run(&second, &source, [op]);
+        copies.push(wait(source.copy_of_leaf(Lba(0), None)).unwrap().unwrap());
+    }
+    damage(&one, 0);
+    drop((one, first));
+    let first = open(&disks);
+    let one = first.replica(volume(1)).unwrap();
+    run(&first, &one, [write(LEAF_BLOCKS, 1, 4), write(0, 1, 5)]);
+    assert_eq!(content(&one, 1), None);
+    let gap = wait(one.leaf_gaps(Lba(0))).unwrap().remove(0);
+    let fill = |copy| wait(one.fill_leaf(gap.clone(), copy, &mut FilledLeaf::default())).unwrap();
+    assert_eq!(Vec::from_iter(copies.into_iter().take(2).map(fill)), [false, true]);
+    assert_eq!([0, 1, 2].map(|lba| content(&one, lba)), [Some(5), Some(2), Some(0)]);
+}
+
 /// Two replicas get the same writes, unmaps, snapshots and rollbacks. One of them also crashes, and has any version of a
 /// leaf damaged.
 #[test]

@@ -1,5 +1,7 @@
 //! The damage part of a replica: what it has lost, or cannot read.
 
+use std::collections::BTreeMap;
+
 use crate::error::PoolError;
 use crate::format::checksum::UNKNOWN_CRC;
 use crate::format::integrity::{FORKED, Integrity, LEAF_LOST, LostTail};
@@ -13,6 +15,8 @@ pub(crate) struct DamageState {
     corrupt_map: Option<String>,
     /// The first entry whose payload may be torn. It is not stored; see [`crate::Replica::doubtful_from`].
     doubtful_from: Option<u64>,
+    /// For leaves of lost blocks: the index since which those blocks have not changed. It is not stored.
+    unchanged_since: BTreeMap<u64, u64>,
 }
 
 impl DamageState {
@@ -86,14 +90,20 @@ impl DamageState {
         self.integrity.damaged.len() > known
     }
 
-    /// Lost blocks have replaced a damaged leaf.
-    pub(super) fn leaf_lost(&mut self) {
+    pub(super) fn unchanged_since(&self, number: u64) -> Option<u64> {
+        self.unchanged_since.get(&number).copied()
+    }
+
+    /// Lost blocks have replaced a damaged leaf, which had not changed after the entry `unchanged_since`.
+    pub(super) fn leaf_lost(&mut self, number: u64, unchanged_since: u64) {
+        self.unchanged_since.insert(number, unchanged_since);
         self.corrupt_map = None;
         self.mark_diverged(LEAF_LOST);
     }
 
     pub(super) fn accept_lost_leaves(&mut self) {
         self.integrity.diverged_at.take_if(|index| *index == LEAF_LOST);
+        self.unchanged_since.clear();
     }
 
     pub(super) fn clear_fork(&mut self) {

@@ -162,8 +162,22 @@ impl ReplicaState {
             self.map_block(lba, MapEntry::new(*addr, birth, UNKNOWN_CRC).with_hash(UNKNOWN_HASH), frees);
             self.damage.note_damaged(lba, UNKNOWN_CRC);
         }
-        self.damage.leaf_lost();
+        self.damage.leaf_lost(number, self.logged_unchanged_since(number));
         self.mark_dirty();
+    }
+
+    /// The earliest index from which on the leaf, or what is lost of it, is known to have had its present contents.
+    pub(crate) fn leaf_unchanged_since(&self, number: u64, has_lost_blocks: bool) -> u64 {
+        let at_loss = self.damage.unchanged_since(number).filter(|_| has_lost_blocks);
+        let since = at_loss.unwrap_or_else(|| self.logged_unchanged_since(number));
+        since.max(self.changes().rolled_back).max(self.changes().newest)
+    }
+
+    fn logged_unchanged_since(&self, number: u64) -> u64 {
+        let (blocks, next) = (number * LEAF_BLOCKS..(number + 1) * LEAF_BLOCKS, self.next_to_apply());
+        let applied = self.log.entries().rev().map(|entry| entry.stored()).skip_while(|entry| entry.mark.index >= next);
+        let unrelated = applied.take_while(|entry| !entry.op.may_change(&blocks));
+        unrelated.last().map_or(next, |entry| entry.mark.index).saturating_sub(1)
     }
 
     /// No map refers to a block any more. It is dead if its entry is in the log, and otherwise free.

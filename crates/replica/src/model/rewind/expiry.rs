@@ -127,7 +127,7 @@ impl History {
         let by_age = if is_due { self.points.iter().take_while(|held| held.age > window).count() } else { 0 };
         let by_count =
             if self.unpinned() > MAX_POINTS { self.points.len() - MAX_POINTS + MAX_BATCH_SECONDS as usize } else { 0 };
-        by_age.max(by_count)
+        by_age.min(self.before_possible_wipe()).max(by_count)
     }
 
     /// The number of oldest points that must go.

@@ -19,6 +19,8 @@ const MIN_BLOCKS: u64 = (8 << 20) / BLOCK_SIZE as u64;
 const MIN_SURGE: u64 = 4;
 /// Seconds with a longer pause between them are not parts of one wipe.
 const MAX_PAUSE_SECONDS: u32 = 2;
+/// Unless the earlier one has removed this fraction of the data. A failover pauses a wipe.
+const MAJOR_DIVISOR: u64 = 16;
 
 /// The id of the pin that keeps `point` because of a wipe. It is neither a point's nor a random one.
 pub(crate) fn pin_id(point: SnapshotId) -> SnapshotId {
@@ -94,6 +96,23 @@ impl History {
         self.changes().zip(nexts).map(change).collect()
     }
 
+    /// The number of oldest points that are not the start of a wipe that may still be going on. A window that is shorter
+    /// than a minute must not expire the others.
+    pub(super) fn before_possible_wipe(&self) -> usize {
+        if self.before_wipe.is_some() || self.policy.window > WIPE_SECONDS {
+            return self.points.len();
+        }
+        let (changes, mut removed) = (self.removals(), 0);
+        let is_on_pace = |(_, change): &(usize, &Change)| {
+            let Held { age, mapped, .. } = change.before;
+            removed += change.removed;
+            let due = mapped * u64::from(age.min(WIPE_SECONDS));
+            // The leader needs a few seconds to pin the point.
+            age <= WIPE_SECONDS + 5 && mapped >= MIN_BLOCKS && 2 * removed * u64::from(WIPE_SECONDS) >= due.max(1)
+        };
+        changes.iter().enumerate().rev().filter(is_on_pace).last().map_or(changes.len(), |(at, _)| at)
+    }
+
     fn find_wipe(&self, handled_until: u32) -> Option<WipeStep> {
         let changes = self.removals();
         let second = |at: usize| changes[at].before.point.second;
@@ -107,6 +126,10 @@ impl History {
                 sum += changes[*at].removed;
                 changes[*at].before.mapped >= MIN_BLOCKS && 2 * sum >= changes[*at].before.mapped
             })?;
+            let is_major =
+                |at: &usize| MAJOR_DIVISOR * changes[*at].removed >= changes[*at].before.mapped.max(MIN_BLOCKS);
+            let first = (0..first).rev().take_while(is_inside).filter(is_major).last().unwrap_or(first);
+            let sum: u64 = changes[first..=last].iter().map(|change| change.removed).sum();
             let earlier: u64 = changes[..first].iter().map(|change| change.removed).sum();
             let [before, during] = [second(first).abs_diff(second(0)), second(last).abs_diff(second(first)) + 1];
             let is_surge = sum * u64::from(before) >= MIN_SURGE * earlier * u64::from(during);
@@ -132,6 +155,7 @@ impl History {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::model::rewind::expiry::Step;
     use crate::model::rewind::point::Count;
 
     const CALM: (Pressure, Rebuild) = (Pressure::None, Rebuild::None);
@@ -160,6 +184,22 @@ mod tests {
         let slow = [(940, 10), (950, 1), (951, QUARTER / 2), (952, QUARTER), (953, QUARTER), (970, 0)];
         assert_eq!(pinned(&history(&slow)), Some(950));
         assert_eq!(pinned(&history(&[(900, QUARTER), (961, QUARTER), (970, 0)])), None);
+    }
+
+    #[test]
+    fn a_pause_does_not_hide_the_first_part_of_a_wipe() {
+        assert_eq!(pinned(&history(&[(940, 10), (950, QUARTER), (956, 3 * QUARTER), (970, 0)])), Some(950));
+    }
+
+    #[test]
+    fn a_short_window_keeps_the_start_of_a_wipe_that_is_going_on() {
+        let expired = |blocks| {
+            let mut history = history(&[(900, 10), (980, blocks), (985, blocks), (999, 0)]);
+            history.policy.window = 10;
+            let Step::Delete(ids) = history.next_step(Pressure::None, Rebuild::None) else { panic!() };
+            ids.len()
+        };
+        assert_eq!([QUARTER / 2, 10].map(expired), [1, 3]);
     }
 
     #[test]
