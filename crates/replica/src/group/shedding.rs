@@ -17,6 +17,7 @@ use tokio::time::{sleep, timeout};
 use super::handover::{self, Reason};
 use super::member::Member;
 use super::rewind::{STEP_TIMEOUT, commit_all, note_deletion, points};
+use super::shipping;
 use crate::model::codec::entry_of;
 use crate::model::rewind::point::Point;
 use crate::model::rewind::space::Sample;
@@ -31,16 +32,16 @@ const _: () = assert!(APPLY_WAIT.as_millis() < CALL_TIMEOUT.as_millis(), "the le
 
 /// Looks at the pool's space, and hurries the collection of deleted history if that is short.
 pub(super) fn sample_space(pool: &Pool, members: &[Arc<Member>]) -> Sample {
-    let with_policy = || members.iter().filter_map(|member| Some((member.store(), member.view().policy()?)));
-    if with_policy().next().is_none() {
-        return Sample::default();
-    }
     let (is_short, refuses_writes) = (pool.is_short_of_space(), !pool.takes_writes());
-    let collecting = with_policy().find(|(store, _)| store.gc_progress().is_some() || store.gc_awaits_purge());
-    if let Some((store, _)) = collecting.filter(|_| is_short || refuses_writes) {
+    let mut stores = members.iter().map(|member| member.store());
+    let collecting = stores.find(|store| store.gc_progress().is_some() || store.gc_awaits_purge());
+    if let Some(store) = collecting.filter(|_| is_short || refuses_writes) {
         store.request_checkpoint();
     }
-    let has_history = with_policy().any(|(_, policy)| policy.has_expendable_history());
+    let has_history = members.iter().any(|member| {
+        member.view().policy().is_some_and(|policy| policy.has_expendable_history())
+            || shipping::may_hold_space(member, !refuses_writes)
+    });
     Sample { is_short, refuses_writes, has_history, is_collecting: collecting.is_some() }
 }
 

@@ -16,7 +16,7 @@ use tokio::time::Instant;
 
 use super::handover::{self, Reason};
 use super::member::Member;
-use super::{recovery, rewind, shedding, sizes, verify};
+use super::{recovery, rewind, shedding, shipping, sizes, verify};
 use crate::model::slowness;
 use crate::storage::loss::loss_of;
 use crate::transport::directory::Directory;
@@ -36,6 +36,7 @@ enum Job {
     Move(VolumeId),
     Rewind(VolumeId),
     Align(VolumeId),
+    Shipping(VolumeId),
     Sizes(VolumeId),
     Verify,
     TestNetwork(PoolId),
@@ -108,6 +109,10 @@ impl Steward {
             }
             if member.view().policy().is_some() {
                 self.maintain_history(member);
+            }
+            if shipping::must_yield(member) {
+                let member = member.clone();
+                self.start(Job::Shipping(volume), async move { shipping::release_space(&member).await });
             }
             if compares_sizes && member.view().has_grown() {
                 let member = member.clone();

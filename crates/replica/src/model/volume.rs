@@ -13,6 +13,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use ballast_api::rewind::{RESTORE_MARKER, REVERT_MARKER};
+use ballast_api::standby::{SHIPPING_PREFIX, is_internal};
 use ballast_api::{BlockCount, Epoch, Lba, SnapshotId, TargetId};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -287,6 +288,13 @@ impl VolumeState {
             let name = note.meaning().user_name()?.to_owned();
             Some((SnapshotNote { name, id: note.id, taken_ms: note.taken_ms }, note.stored_id()))
         })
+    }
+
+    /// The snapshots of continuous backups, oldest first.
+    pub(crate) fn shipping_snapshots(&self) -> impl Iterator<Item = SnapshotId> {
+        let own =
+            self.snapshots.iter().filter(|note| note.name.starts_with(SHIPPING_PREFIX) && is_internal(&note.name));
+        own.map(|note| note.id)
     }
 }
 

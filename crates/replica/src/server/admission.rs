@@ -53,7 +53,10 @@ async fn await_history(
         }
         if Instant::now() >= deadline {
             // The target retries this, whereas NoSpace would reach the file system.
-            return Err((Code::Unavailable, format!("{error}; rewind history is being discarded")));
+            return Err((
+                Code::Unavailable,
+                format!("{error}; rewind history or hidden snapshots are being discarded"),
+            ));
         }
         tokio::time::sleep(PURGE_POLL).await;
         error = match member.admit_write(blocks) {

@@ -6,7 +6,8 @@ use std::sync::Arc;
 use ballast_api::control::snapshot_request::Action;
 use ballast_api::control::standby_snapshots_server::StandbySnapshots;
 use ballast_api::control::{
-    Empty, PauseRequest, RecordedPoint, SnapshotRequest, StandbyView, StandbyViewRequest, TakePausedRequest,
+    Empty, PauseRequest, RecordedPoint, SnapshotRequest, SnapshotStatus, StandbyView, StandbyViewRequest,
+    TakePausedRequest,
 };
 use ballast_api::standby::{MAX_POINTS, MAX_SNAPSHOTS, STATE_MARKER, is_internal};
 use ballast_api::{SnapshotId, VolumeId};
@@ -18,8 +19,10 @@ use super::{group_snapshot, snapshots};
 use crate::group::member::Member;
 use crate::group::members::Members;
 use crate::group::rewind::history;
+use crate::model::codec::log_id_of;
 use crate::model::rewind::expiry::Rebuild;
 use crate::model::rewind::point::Point;
+use crate::model::types::generation;
 
 /// The largest request, in bytes.
 pub(super) const MAX_REQUEST: usize = 4 << 10;
@@ -82,6 +85,17 @@ fn points_between(member: &Member, after: SnapshotId, before: SnapshotId) -> Res
     Ok(recorded.collect())
 }
 
+/// A rollback or a salvage may have deleted the snapshots that followed an older one.
+fn continuous_snapshots(member: &Member, listed: &[SnapshotStatus]) -> u32 {
+    let (held, rolled_back_at) = (member.store().snapshots(), member.store().rolled_back_at());
+    let is_continuous = |snapshot: &&SnapshotStatus| {
+        held.iter().rfind(|info| info.id.to_bytes() == snapshot.snapshot).is_some_and(|info| {
+            info.mark.index > rolled_back_at && generation(log_id_of(&info.mark).leader_id.term) == member.generation()
+        })
+    };
+    listed.iter().rev().take_while(is_continuous).count() as u32
+}
+
 #[tonic::async_trait]
 impl StandbySnapshots for StandbyService {
     async fn view(&self, request: Request<StandbyViewRequest>) -> Result<Response<StandbyView>, Status> {
@@ -99,6 +113,9 @@ impl StandbySnapshots for StandbyService {
         view.rebuild_outrun = rebuild == Rebuild::Outrun;
         view.snapshots = snapshots::list(&member, usize::MAX);
         view.snapshots.retain(|snapshot| is_internal(&snapshot.name));
+        view.continuous_snapshots = continuous_snapshots(&member, &view.snapshots);
+        let lost = member.damaged_ranges().0.into_iter().filter(|range| range.snapshot.is_empty());
+        view.lost_blocks = lost.map(|range| range.blocks).sum();
         if state.starts_with(STATE_MARKER) {
             view.standby_state = state;
         }

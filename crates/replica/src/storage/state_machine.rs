@@ -16,6 +16,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use ballast_api::standby::is_internal;
 use ballast_api::{BlockCount, Epoch, SnapshotId, TargetId};
 use ballast_pool::{LogMark, Replica};
 use bytes::Bytes;
@@ -113,6 +114,11 @@ impl VolumeView {
     /// [`Self::listed_snapshots`], and the pin of [`Self::before_wipe`].
     pub(crate) fn stored_snapshots(&self) -> Vec<(SnapshotNote, SnapshotId)> {
         self.versions().back().map(|newest| newest.volume.user_snapshots().collect()).unwrap_or_default()
+    }
+
+    /// The snapshots of continuous backups, oldest first.
+    pub(crate) fn shipping_snapshots(&self) -> Vec<SnapshotId> {
+        self.versions().back().map(|newest| newest.volume.shipping_snapshots().collect()).unwrap_or_default()
     }
 
     /// The id under which the pool has a snapshot. It differs for one that was made from a past second.
@@ -309,10 +315,11 @@ async fn require_point(replica: &Replica, point: SnapshotId, index: u64) -> Resu
 }
 
 /// Blocks that a user's snapshot holds do not count against the rewind budget. A revert would otherwise
-/// push out the history around its own target.
+/// push out the history around its own target. A shipper's snapshots last only minutes, so their blocks count.
 fn exempt_snapshots(replica: &Replica, volume: &VolumeState) {
     if volume.policy().is_some() {
-        replica.count_displaced_after(volume.user_snapshots().last().map(|(_, stored)| stored));
+        let newest = volume.user_snapshots().filter(|(note, _)| !is_internal(&note.name)).last();
+        replica.count_displaced_after(newest.map(|(_, stored)| stored));
     }
 }
 

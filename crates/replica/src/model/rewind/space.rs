@@ -39,8 +39,9 @@ impl Space {
 pub(crate) struct Sample {
     pub(crate) is_short: bool,
     pub(crate) refuses_writes: bool,
+    /// Rewind history, or the snapshots of a continuous backup.
     pub(crate) has_history: bool,
-    /// A volume that had history is freeing blocks.
+    /// A volume is freeing blocks.
     pub(crate) is_collecting: bool,
 }
 
