@@ -38,7 +38,19 @@ impl Inventory {
     }
 }
 
+/// The error of a cleanup that meets an unreadable manifest.
+fn blocked(Damage { object, reason }: Damage) -> Error {
+    let reason = format!("{reason}; no space is reclaimed until that damaged backup is repaired or deleted");
+    Error::Corrupt { object, reason }
+}
+
 impl Repository {
+    /// Fails if an unreadable manifest keeps deletions from freeing space.
+    #[doc(hidden)]
+    pub async fn check_manifests(&self) -> Result<()> {
+        self.inventory().await?.damaged.into_iter().next().map_or(Ok(()), |damage| Err(blocked(damage)))
+    }
+
     /// All complete and incomplete backups. Unlike [`Self::list`], it normally reads no manifest.
     pub async fn known_backups(&self, volume_id: &str) -> Result<Vec<KnownBackup>> {
         let (volume, records) = (self.codec.volume(volume_id), self.inventory().await?.catalog.records);
@@ -126,10 +138,6 @@ impl Repository {
     /// Every manifest of a volume, oldest first. It fails if there may be one more, because then nothing
     /// of the volume is known to be garbage.
     pub(crate) async fn all_manifests(&self, inventory: &Inventory, volume: Id) -> Result<Vec<Manifest>> {
-        let blocked = |Damage { object, reason }| Error::Corrupt {
-            object,
-            reason: format!("{reason}; no space is reclaimed until that backup is repaired or deleted"),
-        };
         let inconsistent = |path: &str| Error::Store {
             action: "list",
             object: layout::BACKUPS.to_owned(),

@@ -36,3 +36,9 @@ pub use report::{
 pub use repository::Repository;
 pub use role::CloudRole;
 pub use settings::{Addressing, Credentials, Location, Settings};
+
+/// For Ballast's other crates.
+#[doc(hidden)]
+pub mod internal {
+    pub use crate::ops::Hold;
+}

@@ -90,7 +90,7 @@ impl Repository {
                     if !init {
                         return Err(Error::NoRepository(settings.location.to_string()));
                     }
-                    let (passphrase, iterations) = (settings.passphrases().into_iter().next(), tuning.kdf_iterations);
+                    let (passphrase, iterations) = (settings.new_passphrase(), tuning.kdf_iterations);
                     let file = blocking(move || config::create(passphrase.as_deref(), iterations)).await?;
                     put_once(&store, layout::CONFIG, file.into(), tuning.lock_expiry).await?;
                 }

@@ -219,8 +219,13 @@ impl Settings {
         }
     }
 
-    /// The passphrase of a new repository, and then the other spellings that an existing one may have been
-    /// created with. It is empty without a passphrase.
+    /// The passphrase of a new repository. Nobody would repeat the blanks around it, so they are not part of it.
+    pub(crate) fn new_passphrase(&self) -> Option<String> {
+        let written = self.passphrases().into_iter().next()?;
+        Some(Some(text::trim(&written)).filter(|trimmed| !trimmed.is_empty()).unwrap_or(&written).to_owned())
+    }
+
+    /// The spellings that an existing repository may have been created with. It is empty without a passphrase.
     pub(crate) fn passphrases(&self) -> Vec<String> {
         let Some(written) = &self.passphrase else { return Vec::new() };
         let clean = written.trim_start_matches(text::BOM).trim_end_matches(['\r', '\n']);

@@ -6,6 +6,7 @@ use ballast_backup::{BackupInfo, BackupName, Repository};
 use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
 
+use crate::ancestry::{Ancestry, drop_misdated};
 use crate::error::{Error, Result};
 use crate::time::is_in_future;
 
@@ -118,12 +119,13 @@ impl Catalog {
         backups.retain(|backup| !is_in_future(backup.snapshot.taken_ms));
         let id = &backups.last().copied().ok_or(Error::Clock(oldest.snapshot.taken_ms))?.snapshot.volume_id;
         // A site that returns after a failover goes on with backups of its outdated volume.
-        let ids = backups.iter().map(|backup| &backup.snapshot.volume_id);
-        if let Some(rival) = ids.skip_while(|other| *other != id).find(|other| *other != id) {
+        let (own, others): (Vec<&BackupInfo>, Vec<_>) = backups.iter().partition(|it| it.snapshot.volume_id == *id);
+        let since_ms = own.iter().map(|backup| Ancestry::of(backup).since_ms).min();
+        if let Some(rival) = others.iter().find(|other| Some(other.snapshot.taken_ms) > since_ms) {
+            let rival = &rival.snapshot.volume_id;
             return Err(Error::Ambiguous { name: origin.title.clone(), volumes: [id.clone(), rival.clone()] });
         }
-        backups.retain(|backup| backup.snapshot.volume_id == *id);
-        Ok(backups)
+        Ok(own)
     }
 
     /// For each instant that all volumes have a backup of, those backups. Oldest first, and never empty.
@@ -143,6 +145,8 @@ impl Catalog {
 
     /// The newest backups that show one instant, one for each origin.
     pub fn latest(&self, origins: &[Origin]) -> Result<Vec<&BackupInfo>> {
-        self.sets(origins)?.pop().ok_or(Error::NotAGroup)
+        let mut sets = self.sets(origins)?;
+        drop_misdated(&mut sets);
+        sets.pop().ok_or(Error::NotAGroup)
     }
 }

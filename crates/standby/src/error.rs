@@ -2,7 +2,7 @@
 
 use ballast_api::VolumeId;
 use ballast_api::rewind::MAX_GROUP_MEMBERS;
-use ballast_backup::Settings;
+use ballast_backup::{BackupName, Settings};
 use ballast_backup_volume::Error as CopyError;
 use serde::{Deserialize, Serialize};
 
@@ -57,6 +57,17 @@ pub enum Error {
     NewerState(VolumeId),
     #[error("a group has 1 to {MAX_GROUP_MEMBERS} different volumes, and a standby's group cannot change")]
     Members,
+    #[error("older checkpoints are kept, because {backup} cannot be read back: {source}")]
+    Unverified { backup: BackupName, source: ballast_backup::Error },
+    #[error(
+        "the repository has newer uploads of volume {0} than this source has made, so this source is a copy or was \
+         restored; to replace those uploads, stop the continuous backup, delete its snapshots, and start it again"
+    )]
+    Diverged(VolumeId),
+    #[error("the source cannot upload: {0}")]
+    SourceFailing(String),
+    #[error("volume {volume} has {blocks} unreadable block(s); create a new standby, or repair them from a backup")]
+    LostBlocks { volume: VolumeId, blocks: u64 },
 }
 
 /// The kind of a [`Problem`]. Its `Debug` form is stable, and serves as a Kubernetes reason.
@@ -75,6 +86,8 @@ pub enum Cause {
     Ambiguous,
     SourceReplaced,
     Clock,
+    SourceFailing,
+    LostBlocks,
     /// A retry cannot help.
     #[serde(other)]
     Refused,
@@ -94,15 +107,17 @@ impl Error {
     /// Classifies the error.
     pub fn cause(&self) -> Cause {
         match self {
-            Self::Repository(error) if error.is_damage() => Cause::Damaged,
-            Self::Repository(_) => Cause::RepositoryUnavailable,
+            Self::Repository(source) | Self::Unverified { source, .. } if source.is_damage() => Cause::Damaged,
+            Self::Repository(_) | Self::Unverified { .. } => Cause::RepositoryUnavailable,
             Self::Copy(_) | Self::Pools { .. } | Self::GroupSnapshot(_) | Self::Busy => Cause::VolumeUnavailable,
             Self::PoolFull => Cause::PoolFull,
             Self::TooSmall(_) => Cause::TooSmall,
             Self::Rebuilding(_) | Self::Incomplete(_) => Cause::Paused,
             Self::NoBackup(_) | Self::NotAGroup => Cause::NoBackup,
             Self::TooEarly(_) => Cause::TooEarly,
-            Self::Ambiguous { .. } => Cause::Ambiguous,
+            Self::Ambiguous { .. } | Self::Diverged(_) => Cause::Ambiguous,
+            Self::SourceFailing(_) => Cause::SourceFailing,
+            Self::LostBlocks { .. } => Cause::LostBlocks,
             Self::SourceReplaced(_) => Cause::SourceReplaced,
             Self::Clock(_) => Cause::Clock,
             Self::Empty | Self::NotRewound(_) | Self::NotStandby(_) | Self::NewerState(_) | Self::Members => {

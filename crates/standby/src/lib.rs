@@ -7,6 +7,7 @@
 //! All state is in the volumes and the repository, so any call may be dropped and repeated. [`ship`] and [`follow`]
 //! must be restarted when a volume's replicas move.
 
+mod ancestry;
 mod catalog;
 mod drill;
 mod error;
@@ -28,3 +29,10 @@ pub use ship::{Report, ShipOptions, Shipment, retain_streams, ship, stream_prefi
 pub use status::{Status, status};
 pub use time::{now_ms, rfc3339};
 pub use volume::Volume;
+
+/// For Ballast's other crates.
+#[doc(hidden)]
+pub mod internal {
+    pub use crate::follow::newer_state;
+    pub use crate::ship::{has_shipped, ship_until};
+}

@@ -42,6 +42,15 @@ pub(crate) struct Download {
     pub(crate) percent: u8,
 }
 
+/// The oldest runs of a checkpoint that the standby has passed. Later checkpoints still start with some of them after
+/// that one has expired.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct PassedRuns {
+    pub(crate) position: Position,
+    /// See [`ballast_backup::Runs::prefixes`].
+    pub(crate) prefixes: Vec<Lineage>,
+}
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Promotion {
     pub(crate) key: Key,
@@ -61,6 +70,7 @@ pub(crate) struct State {
     /// When the newest step was committed, by this site's clock.
     pub(crate) applied_ms: u64,
     pub(crate) download: Option<Download>,
+    pub(crate) passed: Option<PassedRuns>,
     pub(crate) promotion: Option<Promotion>,
     pub(crate) until_ms: Option<u64>,
     /// The repository has nothing closer to `until_ms`.

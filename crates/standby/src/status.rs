@@ -4,7 +4,7 @@ use ballast_api::VolumeId;
 use ballast_api::control::StandbyView;
 use ballast_backup::volume::BLOCK;
 
-use crate::error::{Problem, Result};
+use crate::error::{Error, Problem, Result};
 use crate::state::{State, current};
 use crate::volume::{Volume, views};
 
@@ -26,8 +26,10 @@ pub struct Status {
     pub percent: Option<u8>,
     /// For each volume, the size to which the caller must expand it, if any.
     pub needed_bytes: Vec<Option<u64>>,
-    /// Why the follower did not advance in its last attempt.
+    /// Why the follower did not advance in its last attempt, or else that blocks are lost.
     pub problem: Option<Problem>,
+    /// The blocks of all volumes that no replica can read.
+    pub lost_blocks: u64,
 }
 
 pub(crate) fn states(volumes: &[Volume], views: &[StandbyView]) -> Result<Vec<State>> {
@@ -57,6 +59,8 @@ pub async fn status(volumes: &[Volume]) -> Result<Status> {
         (state.needed_bytes > view.blocks * BLOCK).then_some(state.needed_bytes)
     };
     let rewound = if first.has_arrived { current(&states, first.until_ms) } else { None };
+    let damaged = volumes.iter().zip(&views).find(|(_, view)| view.lost_blocks > 0);
+    let lost = damaged.map(|(volume, view)| Error::LostBlocks { volume: volume.id, blocks: view.lost_blocks });
     Ok(Status {
         group: first.group.clone(),
         newest_ms: current(&states, None).map(|step| step.instant_ms),
@@ -65,6 +69,7 @@ pub async fn status(volumes: &[Volume]) -> Result<Status> {
         earliest_ms: first.earliest_ms,
         percent: percents.reduce(usize::saturating_add).map(|sum| (sum / states.len()) as u8),
         needed_bytes: states.iter().zip(&views).map(needed).collect(),
-        problem: first.problem.clone(),
+        problem: first.problem.clone().or(lost.as_ref().map(Problem::from)),
+        lost_blocks: views.iter().map(|view| view.lost_blocks).sum(),
     })
 }

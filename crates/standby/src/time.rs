@@ -7,6 +7,8 @@ use jiff::Timestamp;
 
 /// How far the source's clock may be ahead of this one.
 const MAX_SKEW_MS: u64 = 5 * 60 * 1000;
+/// A standby that waits further ahead than this reports the clocks, because its lag means nothing.
+const REPORTED_SKEW_MS: u64 = 30 * 1000;
 /// An outage of the store is reported after this long.
 const STORE_TIMEOUT: Duration = Duration::from_secs(20);
 
@@ -27,6 +29,11 @@ pub(crate) fn timestamp(instant_ms: u64) -> Timestamp {
 /// Whether only a wrong clock can explain this instant.
 pub(crate) fn is_in_future(instant_ms: u64) -> bool {
     instant_ms > now_ms() + MAX_SKEW_MS
+}
+
+/// Whether this instant is further ahead than synchronised clocks would be.
+pub(crate) fn is_suspect(instant_ms: u64) -> bool {
+    instant_ms > now_ms() + REPORTED_SKEW_MS
 }
 
 /// The pause after this many consecutive failures.

@@ -53,6 +53,12 @@ impl Overwrite {
         snapshot::visit(Pass::Write, Writer(&self.volume), &target, Some((&target, &current)), &|_| {}).await.map(drop)
     }
 
+    /// Unmaps all that a backup has no data for.
+    #[doc(hidden)]
+    pub async fn erase_gaps(&self, repository: &Repository, backup: &BackupInfo) -> Result<(), Error> {
+        backup::erase_gaps(Writer(&self.volume), repository, backup).await
+    }
+
     /// Makes the volume equal to a backup, whatever it holds. It continues at `checkpoint`, which is valid as long
     /// as nothing else has written.
     pub async fn to_backup(
@@ -63,7 +69,7 @@ impl Overwrite {
         state: WithCheckpoint<'_>,
         progress: OnProgress<'_>,
     ) -> Result<(), Error> {
-        backup::erase_gaps(Writer(&self.volume), repository, backup).await?;
+        self.erase_gaps(repository, backup).await?;
         let sink = Resumable { volume: self, checkpoint: checkpoint.filter(|at| at.is_of(&backup.snapshot)), state };
         repository.restore(backup, &sink, progress).await.map(drop).map_err(Error::from_backup)
     }

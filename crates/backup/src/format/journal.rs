@@ -11,6 +11,9 @@ use super::records::{MAX_PACKS, Record, Run, valid_size};
 /// The label of a *checkpoint*: a backup that shows the state after one segment. Its value is a [`Position`].
 pub const JOURNAL_LABEL: &str = "ballast.journal";
 
+/// Follows a segment's number in the name of an [`Obstacle`].
+pub(crate) const OBSTACLE_SUFFIX: &str = ".obstacle";
+
 /// Identifies a segment, and the state after it. Number 0 is the state before the first segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Position {
@@ -48,6 +51,10 @@ impl Position {
 
     pub(crate) fn path(self) -> String {
         format!("{}/{:020}", layout::segments(self.journal), self.number)
+    }
+
+    pub(crate) fn obstacle_path(self) -> String {
+        self.path() + OBSTACLE_SUFFIX
     }
 
     /// A run's id starts with its segment's number, so the packs of a failed attempt expire too.
@@ -118,6 +125,29 @@ pub struct Increment {
     /// The first and the last second at whose start the volume had the resulting content.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub seconds: Option<(u64, u64)>,
+}
+
+impl Increment {
+    /// Whether it changes no block.
+    #[doc(hidden)]
+    pub fn is_empty(&self) -> bool {
+        self.run.packs == 0
+    }
+}
+
+/// Why the source could not write the segment after `position`.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Obstacle {
+    pub(crate) position: Position,
+    pub(crate) message: String,
+}
+
+impl Record for Obstacle {
+    const MAX_JSON: usize = 16 << 10;
+
+    fn is_valid(&self, path: &str) -> bool {
+        path == self.position.obstacle_path()
+    }
 }
 
 impl Record for Segment {

@@ -1,6 +1,7 @@
 //! Merges runs into one that holds only their live blocks.
 
 use super::plan::{Group, Usage, merge_from};
+use super::verify::read_back;
 use crate::error::{Error, Result};
 use crate::format::layout::{self, Id};
 use crate::format::pack::Extent;
@@ -82,7 +83,9 @@ async fn merge(runs: &[Run], output: &mut Output<'_>, progress: OnProgress<'_>) 
         progress(Progress { phase: Phase::Compacting, done, total, transferred_bytes: output.writer.uploaded() });
     }
     output.flush().await?;
-    output.writer.finish().await
+    let merged = output.writer.finish().await?;
+    // Every remaining backup will depend on it.
+    read_back(packs, merged).await.map(|()| merged)
 }
 
 /// Gathers the remains of old frames into full ones.

@@ -43,7 +43,6 @@ impl Repository {
     ///
     /// It also finishes the cleanup of interrupted deletions, even if the name is unknown.
     pub async fn delete(&self, name: &BackupName, progress: OnProgress<'_>) -> Result<Deleted> {
-        self.trim_journal(name).await?;
         let mut deleted = Deleted::default();
         let (mut volumes, mut marked) = (BTreeSet::new(), BTreeSet::new());
         for (path, owner) in self.owners(name).await? {
@@ -197,6 +196,7 @@ impl Repository {
     async fn delete_records(&self, job: &mut Job<'_>) -> Result<HashSet<Id>> {
         let mut runs = HashSet::new();
         if let Some(name) = job.target {
+            self.trim_journal(name).await?;
             for (path, owner) in self.owners(name).await? {
                 if let Stored::Found(owner) = owner
                     && owner.volume == job.packs.volume

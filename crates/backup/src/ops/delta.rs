@@ -17,6 +17,8 @@ use crate::run::Packs;
 use crate::run::scan::Scan;
 use crate::volume::{Sink, VolumeError};
 
+const MAX_PREFIXES: usize = 16;
+
 /// A [`Sink`] that already holds data.
 pub trait Erase: Sink {
     /// Makes a range read as zeroes.
@@ -45,6 +47,12 @@ impl Runs {
     /// What a volume holds once it equals this backup.
     pub fn lineage(&self) -> Lineage {
         Lineage::of(&self.0.runs)
+    }
+
+    /// The lineages of the first few runs, which are the largest and outlast most merges. The shortest comes first.
+    #[doc(hidden)]
+    pub fn prefixes(&self) -> Vec<Lineage> {
+        (1..=self.0.runs.len().min(MAX_PREFIXES)).map(|count| Lineage::of(&self.0.runs[..count])).collect()
     }
 
     /// Whether these start with the runs of `base`.

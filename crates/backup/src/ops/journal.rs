@@ -1,10 +1,10 @@
-//! Writes, reads and trims journals. Each has one writer, so it needs no lock.
+//! Writes, reads and trims journals. Each has one writer, so only trimming needs a lock.
 
 use futures_util::TryStreamExt as _;
 
 use super::create::Upload;
 use crate::error::Result;
-use crate::format::journal::{Increment, JOURNAL_LABEL, Position, Segment};
+use crate::format::journal::{Increment, JOURNAL_LABEL, OBSTACLE_SUFFIX, Obstacle, Position, Segment};
 use crate::format::layout;
 use crate::format::records::Manifest;
 use crate::name::BackupName;
@@ -42,6 +42,21 @@ impl Repository {
         }
     }
 
+    /// Tells the readers of a journal why no segment follows `position`.
+    #[doc(hidden)]
+    pub async fn post_obstacle(&self, position: Position, message: &str) -> Result<()> {
+        self.put_record(&position.obstacle_path(), &Obstacle { position, message: message.to_owned() }).await
+    }
+
+    /// The message of [`Self::post_obstacle`], if there is an intact one.
+    #[doc(hidden)]
+    pub async fn obstacle(&self, position: Position) -> Result<Option<String>> {
+        let Stored::Found(Obstacle { message, .. }) = self.record(&position.obstacle_path()).await? else {
+            return Ok(None);
+        };
+        Ok(Some(message))
+    }
+
     /// The newest segment in the journal of `position`.
     pub async fn last_segment(&self, position: Position) -> Result<Option<Segment>> {
         let (mut entries, mut number) = (self.store.list(&layout::segments(position.journal)), 0);
@@ -52,7 +67,7 @@ impl Repository {
     }
 
     /// Removes the segments that only this backup leads to. It precedes the backup's deletion, so that a
-    /// repeated deletion finishes it.
+    /// repeated deletion finishes it. The caller has made sure that nobody holds the volume's backups.
     pub(super) async fn trim_journal(&self, name: &BackupName) -> Result<()> {
         if !name.as_str().contains(".j") {
             return Ok(());
@@ -77,7 +92,8 @@ impl Repository {
             let (mut entries, mut expired) = (self.store.list(&folder), Vec::new());
             while let Some(entry) = entries.try_next().await? {
                 let of_pack = layout::parse_pack(&entry.name).map(|(run, _)| Position::number_of(run));
-                if of_pack.or(entry.name.parse().ok()).is_some_and(|number| number <= needed_after) {
+                let of_record = entry.name.trim_end_matches(OBSTACLE_SUFFIX).parse().ok();
+                if of_pack.or(of_record).is_some_and(|number| number <= needed_after) {
                     expired.push(format!("{folder}/{}", entry.name));
                 }
             }

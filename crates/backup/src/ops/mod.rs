@@ -8,6 +8,7 @@ mod damage;
 mod delete;
 mod delta;
 mod gaps;
+mod hold;
 mod journal;
 pub(crate) mod plan;
 mod reader;
@@ -19,6 +20,7 @@ mod verify;
 pub use create::CreateRequest;
 pub use delta::{Erase, Lineage, Runs};
 pub use gaps::Gaps;
+pub use hold::Hold;
 pub use reader::Reader;
 pub use restore::RestoreOptions;
 

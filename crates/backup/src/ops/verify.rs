@@ -7,6 +7,7 @@ use futures_util::{StreamExt, stream};
 use super::ATTEMPTS;
 use crate::error::{Error, Result};
 use crate::format::layout::{self, Id, PackId};
+use crate::format::pack::MAX_VOLUME;
 use crate::format::records::{MAX_SKIPPED, Manifest, Run, Skipped};
 use crate::name::BackupName;
 use crate::report::{Damage, OnProgress, Phase, Progress, Verification};
@@ -69,6 +70,26 @@ impl Repository {
         Ok(results.into_iter().flatten().collect())
     }
 
+    /// Reads back the runs of `successor` that not all of the `older` backups have. If that succeeds, the successor
+    /// restores if any of those does, so they may be deleted. Damage is an error, and is recorded.
+    #[doc(hidden)]
+    pub async fn verify_successor(&self, successor: &BackupName, older: &[BackupName]) -> Result<()> {
+        let manifest = self.manifest(successor).await?;
+        let mut shared: HashSet<Run> = manifest.runs.iter().copied().collect();
+        for name in older {
+            let runs = self.manifest(name).await?.runs;
+            shared.retain(|run| runs.contains(run));
+        }
+        let mut own = manifest.clone();
+        own.runs.retain(|run| !shared.contains(run));
+        let packs = self.packs(self.codec.volume(&manifest.backup.snapshot.volume_id)).skipping(&manifest.skipped);
+        let damage = Verifier::silent().backup(&packs, &own, &BTreeSet::new()).await?.damage;
+        let Some(first) = damage.first() else { return Ok(()) };
+        self.check_unchanged(&manifest).await?;
+        self.record_damage(&damage).await;
+        Err(first.clone().into_error())
+    }
+
     /// `None` if the backup has been deleted.
     async fn verify_one(
         &self,
@@ -119,7 +140,17 @@ struct Verifier<'a> {
 
 type Checked = (u64, Vec<Damage>);
 
+/// Fails unless the store returns a new run intact.
+pub(super) async fn read_back(packs: &Packs, run: Run) -> Result<()> {
+    let (_, damage) = Verifier::silent().run(packs, run, MAX_VOLUME, &BTreeSet::new()).await?;
+    damage.into_iter().next().map_or(Ok(()), |damage| Err(damage.into_error()))
+}
+
 impl Verifier<'_> {
+    fn silent() -> Self {
+        Self { checked: HashMap::new(), intact: HashSet::new(), read: 0, total: 0, progress: &|_| {} }
+    }
+
     async fn backup(
         &mut self,
         packs: &Packs,

@@ -264,3 +264,17 @@ async fn a_repository_whose_passphrase_had_a_byte_order_mark_still_opens() {
     bucket.store().put("repository.json", config).await.unwrap();
     assert!(bucket.open().await.is_encrypted());
 }
+
+#[tokio::test]
+async fn blanks_around_a_passphrase_are_needed_only_if_an_earlier_release_stored_them() {
+    let open = async |bucket: &Faulty, passphrase: &str| {
+        let mut settings = settings("s3://test", false);
+        settings.passphrase = Some(passphrase.to_owned());
+        Repository::on(bucket.store(), &settings, tuning(), true).await.is_ok()
+    };
+    let (new, old) = (Faulty::new(true), Faulty::new(true));
+    assert!(open(&new, " correct horse\t\n \n").await && open(&new, "correct horse").await);
+    let config = crate::format::config::create(Some("correct horse "), 10).unwrap();
+    old.store().put("repository.json", config).await.unwrap();
+    assert!(open(&old, "correct horse \n").await && !open(&old, "correct horse").await);
+}

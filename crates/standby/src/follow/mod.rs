@@ -1,5 +1,6 @@
 //! The follower: keeps a group of volumes equal to the newest state of their sources in a repository.
 
+mod behind;
 mod planner;
 mod route;
 mod step;
@@ -8,14 +9,17 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use ballast_api::VolumeId;
+use ballast_backup::internal::Hold;
 use ballast_backup::{Repository, Settings};
 use tokio::time::sleep;
 
+pub use self::behind::newer_state;
 use self::planner::{Plan, Planner};
+use self::route::Route;
 use crate::catalog::Origin;
 use crate::error::{Cause, Error, Problem, Result};
 use crate::group::{Group, is_blank};
-use crate::state::{State, current};
+use crate::state::{PassedRuns, State, current};
 use crate::status::states;
 use crate::time::{backoff, with_store_timeout};
 use crate::volume::{Volume, views};
@@ -45,10 +49,13 @@ impl Default for FollowOptions {
 pub async fn follow(settings: &Settings, members: Vec<(Volume, Origin)>, options: &FollowOptions) -> Error {
     let (volumes, origins) = members.into_iter().unzip();
     let planner = Planner::new(origins, options.poll, options.until_ms);
-    let mut follower = Follower { settings: with_store_timeout(settings), volumes, options, planner, failures: 0 };
+    let hold = Hold::default();
+    let mut follower =
+        Follower { settings: with_store_timeout(settings), volumes, options, planner, hold, failures: 0 };
     let mut problem = None;
     loop {
         let Err(error) = Box::pin(follower.run(problem.as_ref())).await;
+        follower.hold.release().await;
         if error.cause() == Cause::Refused {
             return error;
         }
@@ -66,6 +73,8 @@ struct Follower<'a> {
     volumes: Vec<Volume>,
     options: &'a FollowOptions,
     planner: Planner,
+    /// Keeps the journal from expiring, from the start of a checkpoint's download until the standby has caught up.
+    hold: Hold,
     /// Since the last success.
     failures: u32,
 }
@@ -84,12 +93,45 @@ impl Follower<'_> {
             if group.states()[0].earliest_ms != earliest_ms {
                 group.update(|_, state| state.earliest_ms = earliest_ms).await?;
             }
+            self.note_passed_runs(&mut group, &repository).await?;
             match plan {
-                Plan::Apply(route) => step::apply(&mut group, &repository, &self.planner.catalog, &route).await?,
-                Plan::Wait(problem) => self.wait(&mut group, problem).await?,
+                Plan::Apply(route) => self.apply(&mut group, &repository, &route).await?,
+                Plan::Wait(problem) => {
+                    self.hold.release().await;
+                    self.wait(&mut group, problem).await?;
+                }
             }
             self.failures = 0;
         }
+    }
+
+    async fn apply(&mut self, group: &mut Group, repository: &Repository, route: &Route) -> Result<()> {
+        if route.backup().is_some() && route.position.is_some() && self.hold.is_empty() {
+            for leg in &route.legs {
+                repository.hold(&mut self.hold, &leg.source).await?;
+            }
+        }
+        step::apply(group, repository, &self.planner.catalog, route).await?;
+        // Beside a busy source, the follower may never have to wait.
+        if route.backup().is_none() && route.is_at_end {
+            self.hold.release().await;
+        }
+        Ok(())
+    }
+
+    async fn note_passed_runs(&mut self, group: &mut Group, repository: &Repository) -> Result<()> {
+        let checkpoints = self.planner.passed.take().unwrap_or_default();
+        let Some(position) = checkpoints.first().and_then(|checkpoint| checkpoint.journal()) else { return Ok(()) };
+        if group.states()[0].passed.as_ref().is_some_and(|passed| passed.position == position) {
+            return Ok(());
+        }
+        let mut all = Vec::new();
+        for checkpoint in &checkpoints {
+            // They only save a download, and the next checkpoint has them too.
+            let Ok(runs) = repository.runs(checkpoint).await else { return Ok(()) };
+            all.push(PassedRuns { position, prefixes: runs.prefixes() });
+        }
+        group.update(|index, state| state.passed = Some(all[index].clone())).await
     }
 
     async fn wait(&self, group: &mut Group, problem: Option<Problem>) -> Result<()> {

@@ -3,14 +3,15 @@
 use std::collections::{HashMap, HashSet};
 use std::time::Duration;
 
-use ballast_backup::{BackupName, Repository};
+use ballast_backup::{BackupInfo, BackupName, Position, Repository};
 use tokio::time::Instant;
 
 use super::route::{Route, Start};
+use crate::ancestry::drop_misdated;
 use crate::catalog::{Catalog, Origin};
 use crate::error::{Cause, Error, Problem, Result};
 use crate::state::{Key, State, Step, current};
-use crate::time::is_in_future;
+use crate::time::{is_in_future, is_suspect};
 
 /// Times in polls, so that a test can shorten them together.
 const LIST_EVERY: u32 = 10;
@@ -36,6 +37,8 @@ pub(super) struct Planner {
     /// The route that is being planned or applied.
     attempt: Option<Start>,
     pub(super) earliest_ms: Option<u64>,
+    /// The newest checkpoints that the standby had passed at the last listing. The caller takes them.
+    pub(super) passed: Option<Vec<BackupInfo>>,
     /// What the last listing showed to be wrong.
     warning: Option<Problem>,
 }
@@ -54,6 +57,7 @@ impl Planner {
             misdated: None,
             attempt: None,
             earliest_ms: None,
+            passed: None,
             warning: None,
         }
     }
@@ -76,10 +80,7 @@ impl Planner {
         let poll = self.poll;
         self.damaged.retain(|_, (since, _)| since.elapsed() < poll * RETRY_DAMAGE_AFTER);
         self.singly_since.take_if(|since| since.elapsed() >= poll * RETRY_DAMAGE_AFTER);
-        let mut origins = self.origins.clone();
-        for (origin, state) in origins.iter_mut().zip(states) {
-            origin.volume_id = state.source.clone().or(origin.volume_id.take());
-        }
+        let origins = pinned(&self.origins, states);
         let (step, mut obstacle) = (current(states, self.until_ms), None);
         let is_due = self.listed.is_none_or(|at| at.elapsed() >= poll * LIST_EVERY);
         if is_due {
@@ -87,6 +88,10 @@ impl Planner {
             self.catalog.refresh(repository, &prefixes).await?;
             self.listed = Some(Instant::now());
             let sets = self.catalog.sets(&origins).unwrap_or_default();
+            let own = step.and_then(|step| step.position);
+            let is_passed =
+                |set: &&Vec<&BackupInfo>| own.zip(set[0].journal()).is_some_and(|(own, at)| own.includes(at));
+            self.passed = sets.iter().rfind(is_passed).map(|set| set.iter().copied().cloned().collect());
             self.earliest_ms = sets.iter().find(|set| set[0].journal().is_some()).map(|set| set[0].snapshot.taken_ms);
         }
         if let Some(Step { position: Some(position), instant_ms, .. }) = step {
@@ -107,8 +112,19 @@ impl Planner {
                 return Ok(self.go(route));
             }
             self.warning = obstacle.or_else(|| self.warn(&origins, step).as_ref().map(Problem::from));
+            if self.warning.is_none() {
+                self.warning = self.source_problem(repository, step.and_then(|step| step.position)).await?;
+            }
         }
         Ok(Plan::Wait(self.warning.clone()))
+    }
+
+    /// What the shipper has left at the end of a journal that has stalled.
+    async fn source_problem(&self, repository: &Repository, position: Option<Position>) -> Result<Option<Problem>> {
+        let has_stalled = self.last_segment.is_none_or(|at| at.elapsed() >= self.poll * LIST_EVERY);
+        let Some(position) = position.filter(|_| has_stalled && self.until_ms.is_none()) else { return Ok(None) };
+        let message = repository.obstacle(position).await?.map(|text| text.replace(char::is_control, " "));
+        Ok(message.map(|message| Problem::from(&Error::SourceFailing(message))))
     }
 
     fn at_most(&self, segments: usize) -> usize {
@@ -142,7 +158,13 @@ impl Planner {
         let step = current(states, self.until_ms);
         let position = step.and_then(|step| step.position);
         let mut reached = step.map(|step| step.instant_ms);
-        let mut routes: Vec<Route> = self.catalog.sets(origins)?.iter().map(|set| Route::to_backups(set)).collect();
+        let mut sets = self.catalog.sets(origins)?;
+        // A rewind asks for a date, so only there does a date overrule the order of the journals.
+        if self.until_ms.is_none() {
+            drop_misdated(&mut sets);
+        }
+        let ended = position.filter(|_| self.until_ms.is_none());
+        let mut routes: Vec<Route> = sets.iter().map(|set| Route::to_backups(set)).collect();
         routes.retain(|route| self.until_ms.is_none_or(|until| route.instant_ms <= until));
         // A journal is followed whatever its dates. Either site's clock may be the wrong one, so only a backup that
         // appears later can replace such a step.
@@ -150,15 +172,15 @@ impl Planner {
             self.misdated.take_if(|(key, _)| *key != step.key);
             let names = || (step.key, self.catalog.backups().map(|backup| backup.name.clone()).collect());
             let (_, known) = self.misdated.get_or_insert_with(names);
-            routes.retain(|route| route.backup().is_some_and(|backup| !known.contains(&backup.name)));
+            routes.retain(|route| route.succeeds(ended) || route.backup().is_some_and(|it| !known.contains(&it.name)));
             reached = Some(states[0].applied_ms);
             obstacle.get_or_insert_with(|| Problem::from(&Error::Clock(step.instant_ms)));
         }
         let is_passed = |route: &Route| position.zip(route.position).is_some_and(|(own, other)| own.includes(other));
         let prefers_journal = self.until_ms.is_none()
             && self.last_segment.is_some_and(|at| at.elapsed() < self.poll * PREFER_JOURNAL_FOR);
-        let (mut newer, mut older): (Vec<Route>, Vec<Route>) =
-            routes.into_iter().partition(|route| Some(route.instant_ms) > reached && !is_passed(route));
+        let is_newer = |route: &Route| route.succeeds(ended) || (Some(route.instant_ms) > reached && !is_passed(route));
+        let (mut newer, mut older): (Vec<Route>, Vec<Route>) = routes.into_iter().partition(is_newer);
         // An interrupted download comes first, or newer backups could keep it from ever finishing.
         let downloading = states.iter().find_map(|state| Some(state.download.as_ref()?.instant_ms));
         let is_resumed = |route: &Route| route.backup().map(|backup| backup.snapshot.taken_ms) == downloading;
@@ -220,6 +242,9 @@ impl Planner {
         if self.until_ms.is_some() {
             return None;
         }
+        if is_suspect(step.instant_ms) {
+            return Some(Error::Clock(step.instant_ms));
+        }
         origins.iter().find_map(|origin| {
             let newest = &self.catalog.named(origin).pop()?.snapshot;
             if is_in_future(newest.taken_ms) {
@@ -229,6 +254,15 @@ impl Planner {
             is_replaced.then(|| Error::SourceReplaced(origin.title.clone()))
         })
     }
+}
+
+/// The origins, each with the volume that its standby has taken.
+pub(super) fn pinned(origins: &[Origin], states: &[State]) -> Vec<Origin> {
+    let mut origins = origins.to_vec();
+    for (origin, state) in origins.iter_mut().zip(states) {
+        origin.volume_id = state.source.clone().or(origin.volume_id.take());
+    }
+    origins
 }
 
 pub(super) enum Plan {

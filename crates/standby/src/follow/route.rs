@@ -2,6 +2,7 @@
 
 use ballast_backup::{BackupInfo, Increment, Position, Repository, Segment};
 
+use crate::ancestry::Ancestry;
 use crate::error::Result;
 
 /// One volume's part of a route.
@@ -39,6 +40,8 @@ pub(super) struct Route {
     pub(super) position: Option<Position>,
     /// It ends inside the next segment, so the journal cannot continue it.
     pub(super) is_cut: bool,
+    /// The journal had no further segment.
+    pub(super) is_at_end: bool,
 }
 
 impl Route {
@@ -55,17 +58,30 @@ impl Route {
             instant_ms: set[0].snapshot.taken_ms,
             position: set[0].journal(),
             is_cut: false,
+            is_at_end: false,
         }
     }
 
     pub(super) fn from_step(position: Position, instant_ms: u64, sources: Vec<String>) -> Self {
         let legs = sources.into_iter().map(|source| Leg { source, ..Leg::default() }).collect();
-        Self { start: Start::Journal(position), legs, instant_ms, position: Some(position), is_cut: false }
+        Self {
+            start: Start::Journal(position),
+            legs,
+            instant_ms,
+            position: Some(position),
+            is_cut: false,
+            is_at_end: false,
+        }
     }
 
     /// The first volume's backup. The others have the same instant and journal.
     pub(super) fn backup(&self) -> Option<&BackupInfo> {
         self.legs[0].backup.as_ref()
+    }
+
+    /// Whether its journal has replaced that of `position`.
+    pub(super) fn succeeds(&self, position: Option<Position>) -> bool {
+        self.backup().zip(position).is_some_and(|(backup, position)| Ancestry::of(backup).has(position))
     }
 
     pub(super) fn has_increments(&self) -> bool {
@@ -85,7 +101,11 @@ impl Route {
             let segment = match repository.segment(position.next()).await {
                 Ok(Some(segment)) => segment,
                 Err(error) if !self.has_increments() || !error.is_damage() => return Err(error.into()),
-                Ok(None) | Err(_) => break,
+                Err(_) => break,
+                Ok(None) => {
+                    self.is_at_end = true;
+                    break;
+                }
             };
             if !self.add(&segment, until_ms)? || (segment.checkpoint && segment.taken_ms > newer_than) {
                 break;

@@ -120,6 +120,11 @@ impl Transfer<'_> {
             if let Some((step, base)) = self.find_base(&runs).await? {
                 self.return_to(step).await?;
                 self.repository.advance(base, &runs, writer).await?;
+            } else if let Some((step, base)) = self.find_shared_runs(backup, &runs, from) {
+                self.return_to(step).await?;
+                self.repository.advance(base, &runs, writer).await?;
+                // A block that was written and trimmed again since those runs may be in none of the later ones.
+                writer.erase_gaps(self.repository, backup).await?;
             } else {
                 self.download(backup).await?;
                 if route.has_increments() {
@@ -159,6 +164,15 @@ impl Transfer<'_> {
             }
         }
         Ok(None)
+    }
+
+    /// The current step, and the runs of a later checkpoint that are no newer than it. One journal is one history, so
+    /// the checkpoint's other runs have all blocks that were written since those.
+    fn find_shared_runs(&self, backup: &BackupInfo, runs: &Runs, from: Option<Key>) -> Option<(&Step, Lineage)> {
+        let (step, passed) = (self.state().step(from?)?, self.state().passed.as_ref()?);
+        let own = step.position.filter(|own| own.includes(passed.position))?;
+        let base = passed.prefixes.iter().rfind(|prefix| runs.extends(**prefix))?;
+        backup.journal()?.includes(own).then_some((step, *base))
     }
 
     /// Any other write makes a download's checkpoint wrong.

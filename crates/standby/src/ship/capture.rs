@@ -1,6 +1,7 @@
 //! The snapshots of a continuous backup. Each is named `shipping/STREAM/JOURNAL/NUMBER/ID`.
 
 use ballast_api::SnapshotId;
+use ballast_api::control::StandbyView;
 use ballast_api::standby::SHIPPING_PREFIX;
 use ballast_backup::Position;
 use ballast_rpc::group_snapshot::{self, Member};
@@ -20,6 +21,18 @@ pub(super) struct Capture {
 /// Starts the names of the snapshots of the continuous backup with this stream.
 pub fn prefix(stream: &str) -> String {
     format!("{SHIPPING_PREFIX}{:08x}/", crc32fast::hash(stream.as_bytes()))
+}
+
+/// `name` is a snapshot's name without its prefix.
+fn position_of(name: &str) -> Option<Position> {
+    Position::parse(name.rsplit_once('/')?.0)
+}
+
+/// The positions of a stream's snapshots, oldest first, each with whether no rollback or salvage has followed it.
+pub(super) fn positions(view: &StandbyView, prefix: &str) -> Vec<(Position, bool)> {
+    let first_continuous = view.snapshots.len().saturating_sub(view.continuous_snapshots as usize);
+    let all = view.snapshots.iter().enumerate();
+    all.filter_map(|(at, it)| Some((position_of(it.name.strip_prefix(prefix)?)?, at >= first_continuous))).collect()
 }
 
 /// After an error, some snapshots may exist.
@@ -58,7 +71,7 @@ pub(super) async fn find(volumes: &[Volume], prefix: &str, wanted: &[SnapshotId]
     Ok(snapshots(&views[0], prefix).into_iter().rev().find_map(|(_, name)| {
         let ids = views.iter().map(|view| select(view, prefix, |_, other| other == name).pop());
         let snapshots = ids.collect::<Option<Vec<_>>>().filter(|ids| ids.iter().any(|id| wanted.contains(id)))?;
-        Some(Capture { position: Position::parse(name.rsplit_once('/')?.0)?, snapshots, window_s: 0 })
+        Some(Capture { position: position_of(name)?, snapshots, window_s: 0 })
     }))
 }
 
@@ -71,11 +84,24 @@ pub(super) async fn newest(volumes: &[Volume], prefix: &str, wanted: &[SnapshotI
         .collect())
 }
 
-pub(super) async fn prune(volumes: &[Volume], prefix: &str, keep: &[SnapshotId]) -> Result<()> {
-    for (volume, view) in volumes.iter().zip(views(volumes).await?) {
-        volume.prune(&view, select(&view, prefix, |id, _| !keep.contains(&id))).await?;
+/// Deletes all snapshots but `keep`, and those of each volume's journal from its position in `from` on.
+pub(super) async fn prune(
+    volumes: &[Volume],
+    prefix: &str,
+    keep: &[SnapshotId],
+    from: &[Option<Position>],
+) -> Result<()> {
+    for (index, (volume, view)) in volumes.iter().zip(views(volumes).await?).enumerate() {
+        let from = from.get(index).copied().flatten();
+        let is_later = |name: &str| position_of(name).zip(from).is_some_and(|(own, from)| own.includes(from));
+        volume.prune(&view, select(&view, prefix, |id, name| !keep.contains(&id) && !is_later(name))).await?;
     }
     Ok(())
+}
+
+/// Whether a volume has snapshots of this stream, so that it has been shipped to that repository before.
+pub async fn has_shipped(volume: &Volume, stream: &str) -> Result<bool> {
+    Ok(!snapshots(&volume.view().await?, &prefix(stream)).is_empty())
 }
 
 /// Deletes the snapshots of all of a volume's continuous backups except `streams`. Call it after stopping one for good.

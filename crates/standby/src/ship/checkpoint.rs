@@ -4,16 +4,20 @@ use std::collections::BTreeMap;
 
 use ballast_api::SnapshotId;
 use ballast_backup::volume::Source as _;
-use ballast_backup::{BackupInfo, CreateRequest, JOURNAL_LABEL, Repository};
+use ballast_backup::{BackupInfo, BackupName, CreateRequest, JOURNAL_LABEL, Repository};
 
-use super::capture::Capture;
+use super::capture::{Capture, prefix};
+use super::lineage::Lineage;
+use crate::ancestry::{ANCESTRY_LABEL, Ancestry};
 use crate::catalog::Catalog;
-use crate::error::Result;
+use crate::error::{Error, Result};
 use crate::time::timestamp;
 use crate::volume::Volume;
 
 /// The label of a checkpoint that names its stream.
 const STREAM_LABEL: &str = "ballast.stream";
+/// See [`CreateRequest::labels`].
+const MAX_LABELS: usize = 64;
 
 /// One volume of a continuous backup.
 #[derive(Clone, Debug)]
@@ -74,10 +78,33 @@ impl Checkpoints<'_> {
         labels.get(STREAM_LABEL).is_some_and(|stream| stream == self.stream)
     }
 
+    async fn catalog(&self) -> Result<Catalog> {
+        let prefixes: Vec<String> = self.shipments.iter().map(|shipment| shipment.prefix.clone()).collect();
+        let mut catalog = Catalog::default();
+        catalog.refresh(self.repository, &prefixes).await?;
+        Ok(catalog)
+    }
+
+    /// This stream's checkpoints of one volume.
+    fn of<'a>(&self, catalog: &'a Catalog, volume: &Volume) -> Vec<&'a BackupInfo> {
+        let id = volume.id.to_string();
+        catalog.backups().filter(|backup| self.is_own(&backup.labels) && backup.snapshot.volume_id == id).collect()
+    }
+
+    /// One for each volume. Fails if another source ships one of them.
+    pub(super) async fn lineages(&self) -> Result<Vec<Lineage>> {
+        let (catalog, prefix, mut all) = (self.catalog().await?, prefix(self.stream), Vec::new());
+        for Shipment { volume, .. } in self.shipments {
+            let view = volume.view().await?;
+            all.push(Lineage::find(self.repository, (volume, &view), &prefix, &self.of(&catalog, volume)).await?);
+        }
+        Ok(all)
+    }
+
     /// Creates or resumes the backups of a capture, and returns their instant.
-    pub(super) async fn create(&self, capture: &Capture) -> Result<u64> {
+    pub(super) async fn create(&self, capture: &Capture, lineages: &[Lineage]) -> Result<u64> {
         let mut instant_ms = 0;
-        for (shipment, snapshot) in self.shipments.iter().zip(&capture.snapshots) {
+        for ((shipment, snapshot), lineage) in self.shipments.iter().zip(&capture.snapshots).zip(lineages) {
             let mut source = shipment.volume.source(*snapshot).await?;
             if let Some(name) = &shipment.volume_name {
                 source = source.with_volume_name(name.clone());
@@ -89,59 +116,103 @@ impl Checkpoints<'_> {
             request.labels.clone_from(&shipment.labels);
             request.labels.insert(JOURNAL_LABEL.to_owned(), capture.position.to_string());
             request.labels.insert(STREAM_LABEL.to_owned(), self.stream.to_owned());
+            if request.labels.len() < MAX_LABELS {
+                let ancestry = lineage.ancestry_at(capture.position, instant_ms);
+                request.labels.insert(ANCESTRY_LABEL.to_owned(), ancestry.to_string());
+            }
             Box::pin(self.repository.create(&request, &source, &|_| {})).await?;
         }
         Ok(instant_ms)
     }
 
-    /// Call it after creating the checkpoint of `newest_ms`. It keeps the last older one that precedes the history.
+    /// Call it after creating the checkpoint of `newest_ms`. It keeps the group's last checkpoint that precedes the
+    /// history, and deletes the older ones once that has been read back.
     pub(super) async fn expire(&self, newest_ms: u64, history_ms: u64) -> Result<()> {
-        let prefixes: Vec<String> = self.shipments.iter().map(|shipment| shipment.prefix.clone()).collect();
-        let mut catalog = Catalog::default();
-        catalog.refresh(self.repository, &prefixes).await?;
-        let is_own = |backup: &&BackupInfo| {
-            self.is_own(&backup.labels)
-                && self.shipments.iter().any(|shipment| shipment.volume.id.to_string() == backup.snapshot.volume_id)
-        };
-        let old = expired(catalog.backups().filter(is_own).collect(), newest_ms.saturating_sub(history_ms));
-        for backup in old {
-            Box::pin(self.repository.delete(&backup.name, &|_| {})).await?;
+        let catalog = self.catalog().await?;
+        let lists = Vec::from_iter(self.shipments.iter().map(|shipment| self.of(&catalog, &shipment.volume)));
+        let mut old = Vec::new();
+        for (kept, list) in last_whole(&lists, newest_ms.saturating_sub(history_ms)).into_iter().zip(&lists) {
+            let older = list.iter().filter(|backup| precedes(backup, kept));
+            let older: Vec<BackupName> = older.map(|backup| backup.name.clone()).collect();
+            if !older.is_empty() {
+                let verified = Box::pin(self.repository.verify_successor(&kept.name, &older)).await;
+                verified.map_err(|source| Error::Unverified { backup: kept.name.clone(), source })?;
+            }
+            old.extend(older);
+        }
+        let mut may_be_blocked = !catalog.damaged().is_empty();
+        for name in old {
+            may_be_blocked |= Box::pin(self.repository.delete(&name, &|_| {})).await?.deferred.is_some();
+        }
+        if may_be_blocked {
+            self.repository.check_manifests().await?;
         }
         Ok(())
     }
 }
 
-/// The checkpoints before the last one that precedes `start_ms`. Within its journal, positions overrule dates.
-fn expired(mut checkpoints: Vec<&BackupInfo>, start_ms: u64) -> Vec<&BackupInfo> {
-    checkpoints.sort_by_key(|backup| backup.snapshot.taken_ms);
-    let Some(kept) = checkpoints.iter().copied().rfind(|backup| backup.snapshot.taken_ms < start_ms) else {
-        return Vec::new();
+/// The last checkpoints before `start_ms` that show one instant, one from each list. Empty if there are none.
+fn last_whole<'a>(lists: &[Vec<&'a BackupInfo>], start_ms: u64) -> Vec<&'a BackupInfo> {
+    let partners = |one: &BackupInfo| {
+        let partner = |list: &Vec<&'a BackupInfo>| list.iter().copied().find(|other| other.journal() == one.journal());
+        lists.iter().map(partner).collect::<Option<Vec<_>>>()
     };
-    checkpoints.retain(|backup| match backup.journal().zip(kept.journal()) {
-        Some((own, kept)) if own.includes(kept) => false,
-        Some((own, kept)) if kept.includes(own) => true,
-        _ => backup.snapshot.taken_ms < kept.snapshot.taken_ms,
-    });
-    checkpoints
+    let early = lists.iter().take(1).flatten().filter(|backup| backup.snapshot.taken_ms < start_ms);
+    early.filter_map(|one| partners(one)).max_by_key(|set| set[0].snapshot.taken_ms).unwrap_or_default()
+}
+
+/// Dates count only if neither positions nor ancestries give the order.
+fn precedes(one: &BackupInfo, other: &BackupInfo) -> bool {
+    match one.journal().zip(other.journal()) {
+        Some((own, theirs)) if own.includes(theirs) || Ancestry::of(one).has(theirs) => false,
+        Some((own, theirs)) if theirs.includes(own) || Ancestry::of(other).has(own) => true,
+        _ => one.snapshot.taken_ms < other.snapshot.taken_ms,
+    }
 }
 
 #[cfg(test)]
 mod tests {
+    use ballast_backup::Position;
+
     use super::*;
+
+    fn checkpoint(position: Position, taken_ms: u64, ancestry: &Ancestry) -> BackupInfo {
+        let snapshot = serde_json::json!({
+            "volume_id": "v", "volume_name": "", "snapshot_id": "s", "snapshot_name": "", "taken_ms": taken_ms, "size": 0,
+        });
+        let backup = serde_json::json!({
+            "name": format!("c{taken_ms}"), "snapshot": snapshot, "created_ms": 0, "data_bytes": 0, "uploaded_bytes": 0,
+            "labels": {JOURNAL_LABEL: position.to_string(), ANCESTRY_LABEL: ancestry.to_string()},
+        });
+        serde_json::from_value(backup).unwrap()
+    }
+
+    fn journal(start: Position, dates: &[u64], ancestry: &Ancestry) -> Vec<BackupInfo> {
+        let positions = std::iter::successors(Some(start), |position| Some(position.next()));
+        positions.zip(dates).map(|(position, taken_ms)| checkpoint(position, *taken_ms, ancestry)).collect()
+    }
+
+    /// The dates of the first list's checkpoints that expire.
+    fn expired(lists: &[&[BackupInfo]], start_ms: u64) -> Vec<u64> {
+        let lists = Vec::from_iter(lists.iter().map(|list| Vec::from_iter(*list)));
+        let kept = last_whole(&lists, start_ms);
+        let old = lists[0].iter().filter(|backup| kept.first().is_some_and(|kept| precedes(backup, kept)));
+        old.map(|backup| backup.snapshot.taken_ms).collect()
+    }
 
     #[test]
     fn a_wrong_date_neither_pins_a_journal_nor_expires_a_newer_checkpoint() {
-        let checkpoint = |(number, taken_ms): (usize, u64)| -> BackupInfo {
-            let snapshot = serde_json::json!({
-                "volume_id": "v", "volume_name": "", "snapshot_id": "s", "snapshot_name": "", "taken_ms": taken_ms, "size": 0,
-            });
-            let backup = serde_json::json!({
-                "name": format!("c{number}"), "snapshot": snapshot, "created_ms": 0, "data_bytes": 0, "uploaded_bytes": 0,
-                "labels": {JOURNAL_LABEL: format!("{}/{number}", "07".repeat(16))},
-            });
-            serde_json::from_value(backup).unwrap()
-        };
-        let all: Vec<BackupInfo> = [10, 9000, 30, 40, 1].into_iter().enumerate().map(checkpoint).collect();
-        assert_eq!(expired(all.iter().collect(), 35), [&all[0], &all[1]]);
+        let (start, first) = (Position::start(), Ancestry::since(0));
+        assert_eq!(expired(&[&journal(start, &[10, 9000, 30, 40, 1], &first)], 35), [10, 9000]);
+        let second = journal(Position::start(), &[20, 40], &first.clone().after(start));
+        assert_eq!(expired(&[&[journal(start, &[9000], &first), second.clone()].concat()], 35), [9000]);
+        assert_eq!(expired(&[&[journal(start, &[30], &first), second].concat()], 35), [0; 0]);
+    }
+
+    #[test]
+    fn a_group_keeps_its_last_common_instant() {
+        let all = journal(Position::start(), &[10, 20, 30, 40], &Ancestry::since(0));
+        assert_eq!(expired(&[&all, &all[..2]], 35), [10]);
+        assert_eq!(expired(&[&all, &all[3..]], 35), [0; 0]);
     }
 }

@@ -4,20 +4,23 @@
 
 mod capture;
 mod checkpoint;
+mod lineage;
 mod segment;
 
 use std::convert::Infallible;
+use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use ballast_backup::{Position, Repository, Settings};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::{Instant, sleep_until};
 
 use self::capture::Capture;
-pub use self::capture::{prefix as stream_prefix, retain_streams};
+pub use self::capture::{has_shipped, prefix as stream_prefix, retain_streams};
 use self::checkpoint::Checkpoints;
 pub use self::checkpoint::Shipment;
+use self::lineage::Lineage;
 use crate::error::{Cause, Error, Problem, Result};
 use crate::time::{backoff, now_ms, with_store_timeout};
 use crate::volume::{Volume, select, views};
@@ -79,6 +82,19 @@ pub async fn ship(
     options: &ShipOptions,
     on_report: &(dyn Fn(&Report) + Sync),
 ) -> Error {
+    let (_never, stop) = watch::channel(false);
+    let result = ship_until(settings, shipments, options, on_report, stop).await;
+    result.expect_err("only a stop ends the shipper without an error")
+}
+
+/// Like [`ship`], until `stop` is set. It then returns once all earlier writes are stored, or with the next error.
+pub async fn ship_until(
+    settings: &Settings,
+    shipments: &[Shipment],
+    options: &ShipOptions,
+    on_report: &(dyn Fn(&Report) + Sync),
+    stop: watch::Receiver<bool>,
+) -> Result<(), Error> {
     let shipper = Shipper {
         settings: with_store_timeout(settings),
         shipments,
@@ -87,16 +103,18 @@ pub async fn ship(
         options,
         on_report,
         progress: watch::Sender::new(Report::default()),
+        end: Mutex::default(),
+        stop,
     };
     let mut failures = 0;
     loop {
         let before = shipper.progress.borrow().instant_ms;
-        let Err(error) = Box::pin(shipper.run()).await;
+        let Err(error) = Box::pin(shipper.run()).await else { return Ok(()) };
         if error.cause() == Cause::Refused {
-            return error;
+            return Err(error);
         }
         failures = if shipper.progress.borrow().instant_ms == before { failures + 1 } else { 0 };
-        shipper.failed(&error, failures).await;
+        shipper.failed(error, failures).await?;
     }
 }
 
@@ -107,8 +125,17 @@ struct Shipper<'a> {
     prefix: String,
     options: &'a ShipOptions,
     on_report: &'a (dyn Fn(&Report) + Sync),
-    /// Its problem is that of the last expiry.
+    /// The newest stored instant, and why the last expiry has failed.
     progress: watch::Sender<Report>,
+    end: Mutex<Option<JournalEnd>>,
+    stop: watch::Receiver<bool>,
+}
+
+/// Where a standby that is up to date waits.
+struct JournalEnd {
+    repository: Repository,
+    position: Position,
+    has_obstacle: bool,
 }
 
 /// The checkpoints whose snapshots are still needed.
@@ -118,19 +145,63 @@ struct Bases {
 }
 
 impl Shipper<'_> {
-    fn stored(&self, instant_ms: u64) {
+    fn is_stopping(&self) -> bool {
+        *self.stop.borrow()
+    }
+
+    async fn wait(&self, until: Instant) {
+        let mut stop = self.stop.clone();
+        tokio::select! {
+            () = sleep_until(until) => {}
+            true = async { stop.wait_for(|is_set| *is_set).await.is_ok() } => {}
+        }
+    }
+
+    fn note_end(&self, repository: &Repository, position: Position) {
+        let end = JournalEnd { repository: repository.clone(), position, has_obstacle: false };
+        *self.end.lock().unwrap_or_else(PoisonError::into_inner) = Some(end);
+    }
+
+    fn stored(&self, repository: &Repository, position: Position, instant_ms: u64) {
+        self.note_end(repository, position);
         self.progress.send_modify(|report| report.instant_ms = Some(instant_ms));
         (self.on_report)(&self.progress.borrow());
     }
 
-    async fn failed(&self, error: &Error, failures: u32) {
-        let problem = Problem::redacted(error, &self.settings);
+    /// Reports the error, and waits for the next attempt. After a stop there is none.
+    async fn failed(&self, error: Error, failures: u32) -> Result<()> {
+        if self.is_stopping() {
+            return Err(error);
+        }
+        let problem = Problem::redacted(&error, &self.settings);
         tracing::warn!(error = problem.message, "the continuous backup cannot advance");
-        (self.on_report)(&Report { instant_ms: self.progress.borrow().instant_ms, problem: Some(problem) });
-        sleep(backoff(self.options.interval, failures)).await;
+        let instant_ms = self.progress.borrow().instant_ms;
+        (self.on_report)(&Report { instant_ms, problem: Some(problem.clone()) });
+        if matches!(problem.cause, Cause::VolumeUnavailable | Cause::Paused) {
+            self.tell_standbys(&problem).await;
+        }
+        self.wait(Instant::now() + backoff(self.options.interval, failures)).await;
+        Ok(())
     }
 
-    async fn run(&self) -> Result<Infallible> {
+    async fn tell_standbys(&self, problem: &Problem) {
+        let first = |end: &mut JournalEnd| {
+            (!std::mem::replace(&mut end.has_obstacle, true)).then(|| (end.repository.clone(), end.position))
+        };
+        let end = self.end.lock().unwrap_or_else(PoisonError::into_inner).as_mut().and_then(first);
+        let Some((repository, position)) = end else { return };
+        let post = async {
+            // Writes to a directory succeed even while its file system is unmounted.
+            repository.check_key().await?;
+            repository.post_obstacle(position, &problem.message).await
+        };
+        if let Err(error) = post.await {
+            tracing::debug!(%error, "cannot tell the standbys why the continuous backup does not advance");
+        }
+    }
+
+    /// Succeeds only after a stop.
+    async fn run(&self) -> Result<()> {
         let settings = &self.settings;
         // A repository that has vanished may only be unmounted, and must not be replaced.
         let has_stored = self.progress.borrow().instant_ms.is_some();
@@ -138,47 +209,61 @@ impl Shipper<'_> {
             if has_stored { Repository::open(settings).await? } else { Repository::open_or_init(settings).await? };
         let checkpoints =
             Checkpoints { repository: &repository, shipments: self.shipments, stream: &self.options.stream };
-        self.recover(&checkpoints).await?;
-        let started = Instant::now();
+        let lineages = Box::pin(self.recover(&checkpoints)).await?;
+        let (started, is_last) = (Instant::now(), self.is_stopping());
         let first = capture::take(&self.volumes, &self.prefix, Position::start()).await?;
-        let instant_ms = checkpoints.create(&first).await?;
-        self.stored(instant_ms);
+        let instant_ms = checkpoints.create(&first, &lineages).await?;
+        self.stored(&repository, first.position, instant_ms);
+        if is_last {
+            return Ok(());
+        }
         let bases = watch::Sender::new(Bases { complete: first.clone(), pending: None });
         tokio::select! {
             result = Box::pin(self.write_segments(&repository, first, &bases)) => result,
-            result = Box::pin(self.write_checkpoints(&checkpoints, (started, instant_ms), &bases)) => result,
+            Err(error) = Box::pin(self.write_checkpoints(&checkpoints, &lineages, (started, instant_ms), &bases)) => {
+                Err(error)
+            }
         }
     }
 
-    /// Finishes an interrupted checkpoint, and removes all else that earlier runs have left but the next one's base.
-    async fn recover(&self, checkpoints: &Checkpoints<'_>) -> Result<()> {
+    /// Finishes an interrupted checkpoint, and removes all that earlier runs have left but the next one's base and the
+    /// evidence of its lineage.
+    async fn recover(&self, checkpoints: &Checkpoints<'_>) -> Result<Vec<Lineage>> {
+        let (repository, mut lineages) = (checkpoints.repository, checkpoints.lineages().await?);
+        if self.progress.borrow().instant_ms.is_none()
+            && let Some(last) = lineages.first().and_then(Lineage::last)
+        {
+            let newest = repository.last_segment(last).await.ok().flatten();
+            self.note_end(repository, newest.map_or(last, |segment| segment.position));
+        }
         let (mut complete, unfinished) = checkpoints.known().await?;
         if let Some(interrupted) = capture::find(&self.volumes, &self.prefix, &unfinished).await? {
-            match self.checkpoint(checkpoints, &interrupted).await {
-                Ok(instant_ms) => self.stored(instant_ms),
+            match self.checkpoint(checkpoints, &lineages, &interrupted).await {
+                Ok(instant_ms) => self.stored(repository, interrupted.position, instant_ms),
                 Err(Error::Repository(error)) if error.is_transient() => return Err(error.into()),
                 Err(error @ Error::Pools { .. }) => return Err(error),
                 // The next snapshot may lack the block that cannot be read.
-                Err(error) => self.failed(&error, 0).await,
+                Err(error) => self.failed(error, 0).await?,
             }
-            complete = checkpoints.known().await?.0;
+            (complete, lineages) = (checkpoints.known().await?.0, checkpoints.lineages().await?);
         }
         let bases = capture::newest(&self.volumes, &self.prefix, &complete).await?;
-        capture::prune(&self.volumes, &self.prefix, &bases).await?;
+        capture::prune(&self.volumes, &self.prefix, &bases, &Vec::from_iter(lineages.iter().map(Lineage::last)))
+            .await?;
         if !unfinished.is_empty()
             && let Err(error) = checkpoints.delete_abandoned().await
         {
-            self.failed(&error, 0).await;
+            self.failed(error, 0).await?;
         }
-        Ok(())
+        Ok(lineages)
     }
 
-    async fn checkpoint(&self, checkpoints: &Checkpoints<'_>, capture: &Capture) -> Result<u64> {
+    async fn checkpoint(&self, checkpoints: &Checkpoints<'_>, lineages: &[Lineage], capture: &Capture) -> Result<u64> {
         let mut failures = 0;
         loop {
             self.check_exist([capture; 2]).await?;
-            match checkpoints.create(capture).await {
-                Err(error) if failures + 1 < ATTEMPTS => self.failed(&error, failures).await,
+            match checkpoints.create(capture, lineages).await {
+                Err(error) if failures + 1 < ATTEMPTS => self.failed(error, failures).await?,
                 result => return result,
             }
             failures += 1;
@@ -190,20 +275,20 @@ impl Shipper<'_> {
         repository: &Repository,
         mut last: Capture,
         bases: &watch::Sender<Bases>,
-    ) -> Result<Infallible> {
+    ) -> Result<()> {
         let (mut captured_at, mut checkpoint_at) = (Instant::now(), Instant::now());
         let start = last.position;
         loop {
-            let next = match self.capture_after(&last, bases, captured_at + self.options.interval).await {
-                Ok(next) => next,
+            let (next, is_last) = match self.capture_after(&last, bases, captured_at + self.options.interval).await {
+                Ok(captured) => captured,
                 Err(error) => {
-                    self.failed(&error, 0).await;
+                    self.failed(error, 0).await?;
                     continue;
                 }
             };
             captured_at = Instant::now();
             let is_due = captured_at - checkpoint_at >= self.options.checkpoint_interval(&next);
-            let is_checkpoint = is_due && bases.borrow().pending.is_none();
+            let is_checkpoint = is_due && !is_last && bases.borrow().pending.is_none();
             for attempt in 1.. {
                 self.check_exist([&last, &next]).await?;
                 match segment::upload(repository, &self.volumes, (&last, &next), is_checkpoint).await {
@@ -213,12 +298,15 @@ impl Shipper<'_> {
                             let object = format!("journal/{}", last.position);
                             return Err(ballast_backup::Error::Missing { object }.into());
                         }
-                        self.stored(instant_ms);
+                        self.stored(repository, next.position, instant_ms);
                         break;
                     }
                     Err(error) if attempt == ATTEMPTS => return Err(error),
-                    Err(error) => self.failed(&error, attempt - 1).await,
+                    Err(error) => self.failed(error, attempt - 1).await?,
                 }
+            }
+            if is_last {
+                return Ok(());
             }
             if is_checkpoint {
                 checkpoint_at = captured_at;
@@ -228,22 +316,30 @@ impl Shipper<'_> {
         }
     }
 
-    async fn capture_after(&self, last: &Capture, bases: &watch::Sender<Bases>, at: Instant) -> Result<Capture> {
+    /// Also returns whether the capture began after a stop.
+    async fn capture_after(
+        &self,
+        last: &Capture,
+        bases: &watch::Sender<Bases>,
+        at: Instant,
+    ) -> Result<(Capture, bool)> {
         let keep: Vec<_> = {
             let bases = bases.borrow();
             [last, &bases.complete].into_iter().chain(&bases.pending).flat_map(|it| it.snapshots.clone()).collect()
         };
-        capture::prune(&self.volumes, &self.prefix, &keep).await?;
-        sleep_until(at).await;
-        capture::take(&self.volumes, &self.prefix, last.position.next()).await
+        capture::prune(&self.volumes, &self.prefix, &keep, &[]).await?;
+        self.wait(at).await;
+        let is_last = self.is_stopping();
+        Ok((capture::take(&self.volumes, &self.prefix, last.position.next()).await?, is_last))
     }
 
-    /// A rollback or a salvage deletes snapshots, and then only a new journal can go on.
+    /// A rollback, a salvage or a full pool deletes snapshots, and then only a new journal can go on.
     async fn check_exist(&self, captures: [&Capture; 2]) -> Result<()> {
         for (index, view) in views(&self.volumes).await?.iter().enumerate() {
             let held = select(view, &self.prefix, |_, _| true);
             if !captures.iter().all(|capture| held.contains(&capture.snapshots[index])) {
-                return Err(self.volumes[index].failure("the snapshot of the last upload was deleted"));
+                let reason = "the snapshot of the last upload was deleted by a rollback, a salvage or a full pool";
+                return Err(self.volumes[index].failure(reason));
             }
         }
         Ok(())
@@ -252,6 +348,7 @@ impl Shipper<'_> {
     async fn write_checkpoints(
         &self,
         checkpoints: &Checkpoints<'_>,
+        lineages: &[Lineage],
         (started, first_ms): (Instant, u64),
         bases: &watch::Sender<Bases>,
     ) -> Result<Infallible> {
@@ -266,7 +363,7 @@ impl Shipper<'_> {
                 bases.subscribe().wait_for(|bases| bases.pending.is_some()).await.map(|it| it.pending.clone());
             let Ok(Some(capture)) = pending else { unreachable!("the sender is borrowed, so the wait cannot fail") };
             // A clock that jumps forward must not expire the history.
-            let instant_ms = self.checkpoint(checkpoints, &capture).await?;
+            let instant_ms = self.checkpoint(checkpoints, lineages, &capture).await?;
             newest_ms = instant_ms.min(first_ms + started.elapsed().as_millis() as u64);
             bases.send_replace(Bases { complete: capture, pending: None });
         }

@@ -3,5 +3,6 @@
 
 mod acceptance;
 mod model;
+mod rules;
 mod site;
 mod world;

@@ -2,6 +2,7 @@
 
 use std::ops::Range;
 use std::path::PathBuf;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use ballast_api::SnapshotId;
@@ -20,6 +21,8 @@ use crate::site::{Image, Site, eventually};
 pub(crate) const BLOCKS: u64 = 64;
 /// Each site reaches the repository through its own link.
 pub(crate) const LINKS: [&str; 2] = ["from-source", "from-standby"];
+
+pub(crate) type Shipping = (Settings, Vec<Shipment>, ShipOptions);
 
 /// Dropping it is a kill.
 pub(crate) struct Process(pub(crate) JoinHandle<standby::Error>);
@@ -43,6 +46,7 @@ pub(crate) struct World {
     pub(crate) targets: Vec<RaftVolume>,
     pub(crate) repository: Repository,
     history: Vec<Version>,
+    shipper_problems: Arc<Mutex<Vec<Cause>>>,
     temp: TempDir,
 }
 
@@ -72,7 +76,7 @@ impl World {
         }
         let repository = Repository::open_or_init(&settings(temp.path().join("repository"))).await.unwrap();
         let history = vec![Version { images: vec![Image::new(); members], during: 0..0 }];
-        let world = Self { here, there, sources, targets, repository, history, temp };
+        let world = Self { here, there, sources, targets, repository, history, shipper_problems: Arc::default(), temp };
         LINKS.iter().for_each(|link| world.connect(link, true));
         world
     }
@@ -157,15 +161,30 @@ impl World {
     }
 
     /// The times are in milliseconds.
-    pub(crate) fn ship(&self, interval: u64, checkpoint_interval: u64, history: u64) -> Process {
+    pub(crate) fn shipping(&self, interval: u64, checkpoint_interval: u64, history: u64) -> Shipping {
         let shipment = |(index, volume): (usize, &Volume)| Shipment::new(volume.clone(), format!("disk{index}."));
         let shipments: Vec<Shipment> = self.sources.iter().enumerate().map(shipment).collect();
         let (settings, mut options) = (settings(self.path(LINKS[0])), ShipOptions::new("test".into()));
         options.interval = Duration::from_millis(interval);
         options.checkpoint_interval = Some(Duration::from_millis(checkpoint_interval));
         options.history = Some(Duration::from_millis(history));
-        let report = |report: &standby::Report| report.problem.iter().for_each(|it| println!("shipper: {it:?}"));
+        (settings, shipments, options)
+    }
+
+    pub(crate) fn ship(&self, interval: u64, checkpoint_interval: u64, history: u64) -> Process {
+        let (settings, shipments, options) = self.shipping(interval, checkpoint_interval, history);
+        let problems = self.shipper_problems.clone();
+        let report = move |report: &standby::Report| {
+            report.problem.iter().for_each(|it| println!("shipper: {it:?}"));
+            problems.lock().unwrap().extend(report.problem.iter().map(|problem| problem.cause));
+        };
         Process(tokio::spawn(async move { standby::ship(&settings, &shipments, &options, &report).await }))
+    }
+
+    /// Waits until a shipper has reported this.
+    pub(crate) async fn shipper_reports(&self, cause: Cause) {
+        let seen = || self.shipper_problems.lock().unwrap().clone();
+        eventually(async || if seen().contains(&cause) { Ok(()) } else { Err(format!("{:?}", seen())) }).await;
     }
 
     pub(crate) async fn standby(&self) -> Vec<Volume> {

@@ -1,0 +1,206 @@
+//! Something always restores, order comes from the data, and protection never harms the source.
+
+use std::path::Path;
+
+use ballast_api::control::snapshot_request::Action;
+use ballast_backup::internal::Hold;
+use ballast_backup::{BackupInfo, Position};
+use ballast_backup_volume::Revert;
+use ballast_standby::internal::{newer_state, ship_until};
+use ballast_standby::{self as standby, Catalog, Cause, now_ms};
+use tokio::sync::watch;
+
+use crate::site::{eventually, request};
+use crate::world::{BLOCKS, LINKS, World, origin, settings};
+
+const NEVER: u64 = 3_600_000;
+
+/// Runs a shipper that is asked to stop at once, and returns its checkpoint.
+async fn ship_once(world: &World) -> Result<BackupInfo, standby::Error> {
+    let (settings, shipments, options) = world.shipping(NEVER, NEVER, NEVER);
+    Box::pin(ship_until(&settings, &shipments, &options, &|_| {}, watch::channel(true).1)).await?;
+    Ok(checkpoints(world).await.pop().unwrap())
+}
+
+/// Oldest first.
+async fn checkpoints(world: &World) -> Vec<BackupInfo> {
+    world.repository.list().await.unwrap().backups
+}
+
+async fn until(what: &str, mut is_true: impl AsyncFnMut() -> bool) {
+    eventually(async || if is_true().await { Ok(()) } else { Err(format!("not true: {what}")) }).await;
+}
+
+fn flip(path: &Path) {
+    let mut bytes = std::fs::read(path).unwrap();
+    let middle = bytes.len() / 2;
+    bytes[middle] ^= 1;
+    std::fs::write(path, bytes).unwrap();
+}
+
+#[tokio::test]
+async fn the_last_good_checkpoint_stays_until_a_newer_one_has_been_read_back() {
+    let mut world = World::new(1).await;
+    world.write(0..32).await;
+    let good = ship_once(&world).await.unwrap();
+    world.write(0..32).await;
+    ship_once(&world).await.unwrap();
+    flip(&world.files("data").pop().unwrap());
+
+    let shipper = world.ship(100, NEVER, 0);
+    world.shipper_reports(Cause::Damaged).await;
+    drop(shipper);
+    assert!(world.repository.verify(std::slice::from_ref(&good.name), &|_| {}).await.unwrap()[0].is_ok());
+
+    let _shipper = world.ship(100, 1100, 0);
+    until("expiry resumes", async || !world.repository.names().await.unwrap().contains(&good.name)).await;
+    let volumes = world.standby().await;
+    let _follower = world.follow(&volumes, None);
+    world.reach(&volumes, 0).await;
+    world.drill(&volumes).await;
+}
+
+#[tokio::test]
+async fn a_shipper_reports_a_manifest_that_keeps_it_from_freeing_space() {
+    let world = World::new(1).await;
+    let first = ship_once(&world).await.unwrap();
+    flip(&world.path(&format!("repository/backups/{}", first.name)));
+    let _shipper = world.ship(100, NEVER, 0);
+    world.shipper_reports(Cause::Damaged).await;
+}
+
+#[tokio::test]
+async fn a_held_checkpoint_keeps_its_journal() {
+    let world = World::new(1).await;
+    let shipper = world.ship(50, NEVER, NEVER);
+    until("a segment exists", async || world.files("journal").len() > 1).await;
+    drop(shipper);
+    let (checkpoint, mut hold) = (checkpoints(&world).await.remove(0), Hold::default());
+    let first_segment = async || world.repository.segment(checkpoint.journal().unwrap().next()).await.unwrap();
+    world.repository.hold(&mut hold, &checkpoint.snapshot.volume_id).await.unwrap();
+    world.repository.delete(&checkpoint.name, &|_| {}).await.unwrap_err();
+    assert!(first_segment().await.is_some());
+    hold.release().await;
+    world.delete(&checkpoint).await;
+    assert!(first_segment().await.is_none());
+}
+
+#[tokio::test]
+async fn a_stop_uploads_the_last_writes_and_a_stopped_standby_knows_that_it_lacks_them() {
+    let mut world = World::new(2).await;
+    let ((source, shipments, options), (stop, stopping)) = (world.shipping(NEVER, NEVER, NEVER), watch::channel(false));
+    let shipper = tokio::spawn(async move { ship_until(&source, &shipments, &options, &|_| {}, stopping).await });
+    let volumes = world.standby().await;
+    let follower = world.follow(&volumes, None);
+    world.reach(&volumes, 0).await;
+    drop(follower);
+    let (site, origins) = (settings(world.path(LINKS[1])), ["disk0.", "disk1."].map(|it| origin(it.into())));
+    assert_eq!(newer_state(&site, &volumes, &origins).await.unwrap(), None);
+
+    world.write(3..9).await;
+    let written = now_ms();
+    stop.send_replace(true);
+    shipper.await.unwrap().unwrap();
+    assert!(newer_state(&site, &volumes, &origins).await.unwrap() >= Some(written));
+    let _follower = world.follow(&volumes, None);
+    world.reach(&volumes, written).await;
+    assert!(world.promote(&volumes, None).await >= written);
+
+    world.connect(LINKS[0], false);
+    ship_once(&world).await.unwrap_err();
+}
+
+#[tokio::test]
+async fn a_source_that_lacks_the_newest_uploads_does_not_replace_them() {
+    let mut world = World::new(1).await;
+    let before = world.here.snapshot(&world.sources[0]).await;
+    let first = ship_once(&world).await.unwrap();
+    let user = world.here.snapshot(&world.sources[0]).await;
+    // Another machine with the same disks goes on from that checkpoint.
+    let mut successor = ballast_backup::CreateRequest::new("disk0.other".parse().unwrap());
+    successor.labels.clone_from(&first.labels);
+    successor.labels.insert(ballast_backup::JOURNAL_LABEL.into(), Position::start().to_string());
+    successor.labels.insert("ballast.ancestry".into(), format!("0 {}", first.journal().unwrap().suffix()));
+    world.repository.create(&successor, &world.here.source(&world.sources[0], before).await, &|_| {}).await.unwrap();
+    assert_eq!(ship_once(&world).await.unwrap_err().cause(), Cause::Ambiguous);
+
+    // A rollback may have deleted the snapshots of such a journal, and needs no administrator.
+    world.write(0..1).await;
+    world.here.control().change_snapshot(request(&world.sources[0], Action::Rollback, user)).await.unwrap();
+    ship_once(&world).await.unwrap();
+}
+
+#[tokio::test]
+async fn the_order_of_journals_overrules_their_dates() {
+    let world = World::new(1).await;
+    let (mut first, second) = (ship_once(&world).await.unwrap(), ship_once(&world).await.unwrap());
+    first.snapshot.taken_ms += 60_000;
+    let catalog = Catalog::from_iter([first, second.clone()]);
+    assert_eq!(catalog.latest(&[origin("disk0.".into())]).unwrap(), [&second]);
+}
+
+#[tokio::test]
+async fn a_returned_site_stays_ambiguous_after_its_old_checkpoints_have_expired() {
+    let mut world = World::new(1).await;
+    ship_once(&world).await.unwrap();
+    let returned = std::mem::replace(&mut world.sources[0], world.here.create(BLOCKS).await);
+    let promoted = ship_once(&world).await.unwrap();
+    world.sources[0] = returned;
+    let catalog = Catalog::from_iter([promoted, ship_once(&world).await.unwrap()]);
+    assert_eq!(catalog.latest(&[origin("disk0.".into())]).unwrap_err().cause(), Cause::Ambiguous);
+}
+
+#[tokio::test]
+async fn a_standby_shows_why_its_source_cannot_upload() {
+    let world = World::new(1).await;
+    let volumes = world.standby().await;
+    let _processes = (world.ship(50, NEVER, NEVER), world.follow(&volumes, None));
+    world.reach(&volumes, 0).await;
+    let revert = Revert::begin(world.sources[0].id(), vec![world.here.pool.clone()], [1; 16]).await.unwrap();
+    assert!(world.stall(&volumes, Cause::SourceFailing).await.problem.unwrap().message.contains("reverted"));
+    revert.finish().await.unwrap();
+    world.wait(&volumes, |status| status.problem.is_none()).await;
+}
+
+#[tokio::test]
+async fn an_overtaken_standby_does_not_read_the_old_runs_again() {
+    let mut world = World::new(1).await;
+    world.write(0..32).await;
+    let volumes = world.standby().await;
+    let (_shipper, follower) = (world.ship(100, 1100, 0), world.follow(&volumes, None));
+    world.reach(&volumes, now_ms() + 500).await;
+    let base = world.files("data").remove(0);
+    world.write(40..44).await;
+    world.reach(&volumes, now_ms() + 2500).await;
+    drop(follower);
+    let stopped = now_ms();
+    world.change(0, 40..42, true).await;
+    world.write(50..54).await;
+    until("the journal expires", async || checkpoints(&world).await[0].snapshot.taken_ms > stopped + 3000).await;
+    // A whole download would fail.
+    flip(&base);
+    let _follower = world.follow(&volumes, None);
+    world.reach(&volumes, now_ms()).await;
+    world.promote(&volumes, None).await;
+}
+
+#[tokio::test]
+async fn the_snapshots_of_a_dead_shipper_yield_to_the_sources_writes() {
+    let mut world = World::new(1).await;
+    // The pool of the other site is the small one.
+    std::mem::swap(&mut world.here, &mut world.there);
+    world.sources[0] = world.here.create(16 * 256).await;
+    world.targets[0] = world.here.target(&world.sources[0]).await;
+    for round in 0..3 {
+        for mib in 0..16 {
+            world.write(mib * 256..(mib + 1) * 256).await;
+        }
+        if round == 0 {
+            ship_once(&world).await.unwrap();
+            assert_eq!(world.here.snapshot_names(&world.sources[0]).await.len(), 1);
+            // A pool looks once a second for what could yield.
+            tokio::time::sleep(std::time::Duration::from_secs(3)).await;
+        }
+    }
+    assert_eq!(world.here.snapshot_names(&world.sources[0]).await, [""; 0]);
+}
