@@ -105,7 +105,7 @@ interrupt_step() {
 }
 
 promote() {
-  at standby standby promote disk --yes --json >"$dir/promotion" 2>>"$dir/commands.log"
+  at standby standby promote disk --yes --accept-loss --json >"$dir/promotion" 2>>"$dir/commands.log"
   wait_for 60 load standby --rw read --ops 1 --span 1M
 }
 

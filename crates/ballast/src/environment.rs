@@ -11,7 +11,13 @@ const PREFIX: &str = "BALLAST_";
 const SAFETY: [&str; 4] =
     [PASSPHRASE_VARIABLE, "BALLAST_BACKUP_PASSPHRASE_FILE", "BALLAST_CHAP_DIR", "BALLAST_TLS_DIR"];
 /// Other guesses at those names.
-const GUESSES: [&str; 4] = ["BALLAST_PASSPHRASE", "BALLAST_BACKUP_PASSWORD", "BALLAST_CHAP", "BALLAST_TLS"];
+const GUESSES: [&str; 5] = [
+    "BALLAST_PASSPHRASE",
+    "BALLAST_BACKUP_PASSWORD",
+    "BALLAST_BACKUP_PASSPHRASE_COMMAND",
+    "BALLAST_CHAP",
+    "BALLAST_TLS",
+];
 /// A variable with one of these endings is set aside on purpose.
 const SPARES: [&str; 6] = ["_OLD", "_NEW", "_PREV", "_PREVIOUS", "_BAK", "_ORIG"];
 /// Scripts and Kubernetes' service links use the prefix too, so only near misses count.
@@ -89,5 +95,6 @@ mod tests {
             assert_eq!(reviewed(names).unwrap().len(), 1, "{names:?}");
         }
         assert!(reviewed(&["BALLAST_BACKUP_PASSPHRASE_PATH", "BALLAST_TLS_DIR"]).is_err());
+        assert!(reviewed(&["BALLAST_BACKUP_PASSPHRASE_COMMAND"]).is_err());
     }
 }

@@ -4,17 +4,18 @@
 //! DIR/backups/history.json   completed backups, for display; the repository is the authority
 //! DIR/backups/NAME.lock      held while a command backs up, restores or reverts the volume NAME
 //! DIR/backups/NAME.TASK.lock held during a search, shipping, following, a drill or a promotion
+//! DIR/backups/UUID.followed  the repository options of a standby volume's last follower
 //! DIR/restores/UUID          exists while the volume's restore is incomplete; holds the backup's name, or `standby:`
 //! ```
 //! The restore markers are not in the registry, because losing that must not expose a partial volume.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write as _};
-use std::os::unix::fs::DirBuilderExt as _;
+use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
 use ballast_api::VolumeId;
-use rustix::fs::{FlockOperation, flock};
+use rustix::fs::{FlockOperation, OFlags, flock};
 use serde::{Deserialize, Serialize};
 
 use crate::datadir::DataDir;
@@ -50,6 +51,14 @@ pub struct BackupRecord {
     pub uploaded_bytes: u64,
     /// Whether it read only the changes since an earlier backup.
     pub incremental: bool,
+    /// Whether its last verification found damage.
+    pub damaged: bool,
+}
+
+impl BackupRecord {
+    fn is(&self, repository: &str, name: &str) -> bool {
+        self.repository.trim_end_matches('/') == repository.trim_end_matches('/') && self.name == name
+    }
 }
 
 fn backups(dir: &DataDir) -> PathBuf {
@@ -83,11 +92,36 @@ pub fn forget(dir: &DataDir, repository: &str, name: &str) -> io::Result<()> {
     if !history_file(dir).exists() {
         return Ok(());
     }
-    change_history(dir, |all| {
-        all.retain(|known| {
-            known.repository.trim_end_matches('/') != repository.trim_end_matches('/') || known.name != name
-        })
-    })
+    change_history(dir, |all| all.retain(|known| !known.is(repository, name)))
+}
+
+/// Records for each of these backups whether it is damaged, if the history has it.
+#[doc(hidden)]
+pub fn note_verdicts(dir: &DataDir, repository: &str, verdicts: &[(&str, bool)]) -> io::Result<()> {
+    let verdict = |known: &BackupRecord| verdicts.iter().find(|(name, _)| known.is(repository, name)).map(|it| it.1);
+    if history(dir)?.iter().all(|known| verdict(known).is_none_or(|damaged| damaged == known.damaged)) {
+        return Ok(());
+    }
+    change_history(dir, |all| all.iter_mut().for_each(|known| known.damaged = verdict(known).unwrap_or(known.damaged)))
+}
+
+fn followed_file(dir: &DataDir, volume: VolumeId) -> PathBuf {
+    backups(dir).join(format!("{volume}.followed"))
+}
+
+/// Stores how a standby volume's follower reaches its repository. `None` forgets that.
+#[doc(hidden)]
+pub fn set_followed(dir: &DataDir, volume: VolumeId, options: Option<&[u8]>) -> io::Result<()> {
+    let path = followed_file(dir, volume);
+    let Some(options) = options else { return fs::remove_file(path) };
+    create_directory(&backups(dir))?;
+    write_synced(&path, options)
+}
+
+/// See [`set_followed`].
+#[doc(hidden)]
+pub fn followed(dir: &DataDir, volume: VolumeId) -> io::Result<Vec<u8>> {
+    fs::read(followed_file(dir, volume))
 }
 
 fn change_history(dir: &DataDir, change: impl FnOnce(&mut Vec<BackupRecord>)) -> io::Result<()> {
@@ -148,18 +182,42 @@ fn try_lock_file(file: File, operation: FlockOperation) -> io::Result<Option<Vol
 
 fn open_lock(dir: &DataDir, name: &str) -> io::Result<File> {
     create_directory(&backups(dir))?;
-    OpenOptions::new().create(true).append(true).open(backups(dir).join(format!("{name}.lock")))
+    open_or_create(&backups(dir).join(format!("{name}.lock")), OpenOptions::new().append(true))
+}
+
+/// Gives something new to the owner of its directory, so that a command of root does not lock the service's user out.
+fn inherit_owner(new: &File, path: &Path) -> io::Result<()> {
+    let Some(parent) = path.parent().filter(|_| rustix::process::geteuid().is_root()) else { return Ok(()) };
+    let parent = fs::metadata(parent)?;
+    match std::os::unix::fs::fchown(new, Some(parent.uid()), Some(parent.gid())) {
+        // Some file systems have no owners, or do not trust root.
+        Err(error) if error.kind() == io::ErrorKind::PermissionDenied => Ok(()),
+        result => result,
+    }
+}
+
+/// Only a file that this call has created changes its owner, because the directory's owner could plant a link.
+fn open_or_create(path: &Path, options: &OpenOptions) -> io::Result<File> {
+    match options.clone().create_new(true).open(path) {
+        Ok(file) => inherit_owner(&file, path).map(|()| file),
+        Err(error) if error.kind() == io::ErrorKind::AlreadyExists => options.open(path),
+        Err(error) => Err(error),
+    }
 }
 
 pub(crate) fn create_directory(path: &Path) -> io::Result<()> {
     match fs::DirBuilder::new().mode(0o700).create(path) {
-        Err(error) if error.kind() != io::ErrorKind::AlreadyExists => Err(error),
-        _ => Ok(()),
+        Ok(()) => {
+            let flags = (OFlags::DIRECTORY | OFlags::NOFOLLOW).bits().cast_signed();
+            inherit_owner(&OpenOptions::new().read(true).custom_flags(flags).open(path)?, path)
+        }
+        Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(()),
+        Err(error) => Err(error),
     }
 }
 
 pub(crate) fn write_synced(path: &Path, bytes: &[u8]) -> io::Result<()> {
-    let mut file = File::create(path)?;
+    let mut file = open_or_create(path, OpenOptions::new().write(true).truncate(true))?;
     file.write_all(bytes)?;
     file.sync_all()
 }
@@ -252,6 +310,29 @@ mod tests {
         assert!(history(&dir).is_err());
         record(&dir, backup("s3://a", "three")).unwrap();
         assert_eq!(history(&dir).unwrap(), [backup("s3://a", "three")]);
+    }
+
+    #[test]
+    fn a_verdict_lasts_until_the_next_one() {
+        let temp = tempfile::tempdir().unwrap();
+        let dir = DataDir::new(temp.path()).unwrap();
+        ["s3://a", "s3://b"].into_iter().for_each(|repository| record(&dir, backup(repository, "one")).unwrap());
+        for is_damaged in [true, false] {
+            note_verdicts(&dir, "s3://a/", &[("one", is_damaged), ("unknown", true)]).unwrap();
+            assert_eq!(Vec::from_iter(history(&dir).unwrap().iter().map(|known| known.damaged)), [is_damaged, false]);
+        }
+    }
+
+    #[test]
+    fn what_root_creates_belongs_to_the_owner_of_the_data_directory() {
+        let temp = tempfile::tempdir().unwrap();
+        if std::os::unix::fs::chown(temp.path(), Some(65534), None).is_err() {
+            return println!("SKIPPED: it needs root");
+        }
+        let dir = DataDir::new(temp.path()).unwrap();
+        record(&dir, backup("s3://a", "one")).unwrap();
+        let files = fs::read_dir(backups(&dir)).unwrap().map(|entry| entry.unwrap().path()).chain([backups(&dir)]);
+        assert_eq!(Vec::from_iter(files.map(|path| fs::metadata(path).unwrap().uid())), [65534; 3]);
     }
 
     #[test]

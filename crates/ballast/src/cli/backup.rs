@@ -25,7 +25,7 @@ pub(crate) enum BackupCommand {
     /// List the backups in a repository
     List(ListArgs),
     /// Download backups and check their checksums
-    Verify(VerifyArgs),
+    Verify(LocalVerifyArgs),
     /// Restore a backup to a new volume or a raw image
     Restore(RestoreArgs),
     /// Repair a volume's lost blocks from its backups, while it is in use
@@ -99,6 +99,14 @@ pub(crate) struct RepairArgs {
 }
 
 #[derive(Debug, Args)]
+pub(crate) struct LocalVerifyArgs {
+    #[command(flatten)]
+    pub(crate) verify: VerifyArgs,
+    #[command(flatten)]
+    pub(crate) dir: DataDirArg,
+}
+
+#[derive(Debug, Args)]
 pub(crate) struct LocalDeleteArgs {
     #[command(flatten)]
     pub(crate) delete: DeleteArgs,
@@ -117,6 +125,9 @@ pub(crate) struct ShipArgs {
     /// Time between checkpoints
     #[arg(long, hide = true, value_name = "SECONDS", value_parser = clap::value_parser!(u64).range(2..))]
     pub(crate) checkpoint_interval: Option<u64>,
+    /// Create the repository if it is missing, even if earlier backups went to this address
+    #[arg(long)]
+    pub(crate) new_repository: bool,
     #[command(flatten)]
     pub(crate) repository: RepositoryArgs,
     #[command(flatten)]

@@ -8,6 +8,7 @@ use anyhow::{anyhow, bail, ensure};
 use ballast_backup::{Addressing, BackupName, CloudRole, Credentials, Location, Settings};
 use ballast_input::text;
 use clap::Args;
+use serde::{Deserialize, Serialize};
 
 use super::values;
 use crate::output::Format;
@@ -18,7 +19,7 @@ pub(crate) const PASSPHRASE_VARIABLE: &str = "BALLAST_BACKUP_PASSPHRASE";
 type Seconds = Option<u32>;
 
 /// Selects a repository. Secrets come from files and the environment, never from the command line.
-#[derive(Clone, Debug, Args)]
+#[derive(Clone, Debug, Args, Serialize, Deserialize)]
 pub(crate) struct RepositoryArgs {
     /// Backup repository: s3://BUCKET[/PREFIX] or a directory. S3 keys are read from AWS_ACCESS_KEY_ID,
     /// AWS_SECRET_ACCESS_KEY and AWS_SESSION_TOKEN
@@ -54,6 +55,22 @@ impl RepositoryArgs {
     /// Reads the files and variables that hold the secrets.
     pub(crate) fn settings(&self) -> anyhow::Result<Settings> {
         self.settings_with(|name| env::var(name).ok().filter(|value| !text::trim(value).is_empty()))
+    }
+
+    /// The same options, for a command that runs in another directory or without this one's variables.
+    pub(crate) fn resolved(&self, settings: &Settings) -> Self {
+        let absolute = |path: &Path| std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
+        Self {
+            repository: settings
+                .location
+                .path()
+                .map_or(self.repository.clone(), |it| absolute(it).display().to_string()),
+            endpoint: settings.endpoint.clone(),
+            region: settings.region.clone(),
+            ca_file: self.ca_file.as_deref().map(absolute),
+            passphrase_file: self.passphrase_file.as_deref().map(absolute),
+            ..self.clone()
+        }
     }
 
     fn settings_with(&self, variable: impl Fn(&str) -> Option<String>) -> anyhow::Result<Settings> {

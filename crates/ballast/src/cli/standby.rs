@@ -105,6 +105,12 @@ pub(crate) struct PromoteArgs {
     /// Promote the state that `follow --to` has reached, and discard the newer one
     #[arg(long)]
     pub(crate) rewound: bool,
+    /// Promote the newest state although the standby was rewound, and discard the rewound one
+    #[arg(long, conflicts_with = "rewound")]
+    pub(crate) newest: bool,
+    /// Promote even if the repository has newer data than the standby
+    #[arg(long)]
+    pub(crate) accept_loss: bool,
     #[command(flatten)]
     pub(crate) report: ReportArgs,
 }

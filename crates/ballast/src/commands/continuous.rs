@@ -15,7 +15,6 @@ use ballast_rpc::Endpoint;
 use ballast_standby::Volume;
 use tokio::time::sleep;
 
-use super::StopSignals;
 use crate::output::progress;
 
 pub(super) const POLL: Duration = Duration::from_millis(250);
@@ -86,17 +85,18 @@ fn lock_error(dir: &DataDir, error: &std::io::Error) -> anyhow::Error {
     anyhow!("cannot lock a volume in {}: {error}", dir.root().display())
 }
 
-/// Runs `work`, and restarts it whenever a placement changes. Returns the signal that has stopped it, if any.
+/// Runs `work`, and restarts it whenever a placement changes. Returns the result of `stop`, if that has ended it.
 pub(super) async fn supervise<F: Future<Output = anyhow::Result<()>>>(
     dir: &DataDir,
     mut volumes: Vec<Placement>,
+    stop: impl Future<Output = &'static str>,
     work: impl Fn(Vec<Placement>) -> F,
 ) -> anyhow::Result<Option<&'static str>> {
-    let mut signals = StopSignals::new()?;
+    let mut stop = std::pin::pin!(stop);
     loop {
         let changed = tokio::select! {
             biased;
-            signal = signals.next() => return Ok(Some(signal)),
+            cause = &mut stop => return Ok(Some(cause)),
             changed = next_change(dir, &volumes) => changed?,
             result = Box::pin(work(volumes.clone())) => return result.map(|()| None),
         };

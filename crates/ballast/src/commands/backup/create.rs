@@ -55,7 +55,11 @@ pub(super) async fn run(args: CreateArgs) -> anyhow::Result<()> {
 
     let last = last_backup(&volume.dir, &settings);
     let repository = match Repository::open(&settings).await {
-        Err(Error::NoRepository(_)) => create_repository(&args, &settings, &snapshots, last.is_some()).await?,
+        Err(Error::NoRepository(_)) => {
+            let automatic = Automatic::new(&repository_tags(&settings, &args.repository.repository));
+            let was_used = last.is_some() || snapshots.iter().any(|snapshot| automatic.includes(snapshot));
+            create_repository(&settings, was_used && !args.new_repository).await?
+        }
         opened => opened?,
     };
     let all = repository.known_backups(&id.to_string()).await?;
@@ -101,7 +105,7 @@ pub(super) async fn run(args: CreateArgs) -> anyhow::Result<()> {
 
 /// The name of the latest backup of any volume that went to this directory. The history does not tell the buckets
 /// of different S3 servers apart.
-fn last_backup(dir: &DataDir, settings: &Settings) -> Option<String> {
+pub(super) fn last_backup(dir: &DataDir, settings: &Settings) -> Option<String> {
     let directory = settings.location.path()?;
     let real = directory.canonicalize().ok();
     // Resolving the other addresses could block on a share that is down.
@@ -111,16 +115,9 @@ fn last_backup(dir: &DataDir, settings: &Settings) -> Option<String> {
 }
 
 /// An address that has had a repository is probably the mount point of a share that is not mounted.
-async fn create_repository(
-    args: &CreateArgs,
-    settings: &Settings,
-    snapshots: &[SnapshotReport],
-    is_in_history: bool,
-) -> anyhow::Result<Repository> {
+pub(super) async fn create_repository(settings: &Settings, was_used: bool) -> anyhow::Result<Repository> {
     let location = &settings.location;
-    let automatic = Automatic::new(&repository_tags(settings, &args.repository.repository));
-    let was_used = is_in_history || snapshots.iter().any(|snapshot| automatic.includes(snapshot));
-    if was_used && !args.new_repository {
+    if was_used {
         let advice = if location.is_directory() { "mount its file system" } else { "check the bucket" };
         bail!(
             "there is no repository at {location}, but earlier backups went there; {advice}, or add \
@@ -129,7 +126,9 @@ async fn create_repository(
     }
     let repository = Repository::open_or_init(settings).await?;
     let location = ballast_kubectl::text::escape(&location.to_string());
-    _ = writeln!(std::io::stderr(), "created a new repository at {location}");
+    let encryption =
+        if repository.is_encrypted() { "encrypted" } else { "not encrypted, because no passphrase was given" };
+    _ = writeln!(std::io::stderr(), "created a new repository at {location}; it is {encryption}");
     Ok(repository)
 }
 

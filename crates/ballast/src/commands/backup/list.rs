@@ -4,6 +4,7 @@ use anyhow::ensure;
 use ballast_backup::volume::SnapshotInfo;
 use ballast_backup::{BackupName, Listing, Repository};
 use ballast_local::size::ByteSize;
+use serde::Serialize;
 
 use crate::cli::repository::ListArgs;
 use crate::output::show;
@@ -12,15 +13,27 @@ use crate::output::show;
 const TEXT_COLUMNS: usize = 44;
 const MAX_VOLUME_COLUMNS: usize = 24;
 
+/// `--output json`
+#[derive(Default, Serialize)]
+struct Report {
+    #[serde(flatten)]
+    listing: Listing,
+    /// The listed backups whose data an earlier read has found damaged.
+    with_damaged_data: Vec<BackupName>,
+}
+
 pub(super) async fn run(args: ListArgs) -> anyhow::Result<()> {
-    let mut listing = Repository::open(&args.repository.settings()?).await?.list().await?;
+    let repository = Repository::open(&args.repository.settings()?).await?;
+    let (mut listing, mut with_damaged_data) = (repository.list().await?, repository.damaged_backups().await?);
     if let Some(volume) = &args.volume {
         let wanted = |snapshot: &SnapshotInfo| snapshot.volume_name == *volume || snapshot.volume_id == *volume;
         listing.backups.retain(|backup| wanted(&backup.snapshot));
         listing.incomplete.retain(|backup| wanted(&backup.snapshot));
     }
-    show(&listing, args.output, table)?;
-    ensure!(listing.damaged.is_empty(), "the list lacks {} damaged backup(s)", listing.damaged.len());
+    with_damaged_data.retain(|name| listing.backups.iter().any(|backup| backup.name == *name));
+    let unlisted = listing.damaged.len();
+    show(&Report { listing, with_damaged_data }, args.output, table)?;
+    ensure!(unlisted == 0, "the list lacks {unlisted} damaged backup(s)");
     Ok(())
 }
 
@@ -39,10 +52,11 @@ pub(super) fn printable(text: &str) -> String {
         .collect()
 }
 
-fn table(listing: &Listing) -> String {
+fn table(Report { listing, with_damaged_data }: &Report) -> String {
     let mut rows = vec![["NAME", "VOLUME", "TAKEN (UTC)", "TYPE", "SIZE", "UPLOADED"].map(str::to_owned)];
     for backup in &listing.backups {
         let kind = match (backup.content(), &backup.base_snapshot_id) {
+            _ if with_damaged_data.contains(&backup.name) => "DAMAGED",
             (Some(_), _) => "export",
             (None, Some(_)) => "incremental",
             (None, None) => "full",
@@ -105,12 +119,14 @@ mod tests {
         };
         let mut backups: Vec<_> = (1..=100).map(|len| backup(&"n".repeat(len), "db")).collect();
         backups.push(backup("escape", &"\u{1b}[2J\u{202e}\n".repeat(20)));
-        let listing = Listing { backups, ..Listing::default() };
-        let text = table(&listing);
+        let mut report = Report { listing: Listing { backups, ..Listing::default() }, ..Report::default() };
+        report.with_damaged_data.push("escape".parse().unwrap());
+        let (text, listing) = (table(&report), report.listing);
         assert!(text.lines().all(|line| line.len() <= 100 && printable(line) == line), "{text}");
         for backup in &listing.backups {
             assert!(text.split_whitespace().any(|word| word == backup.name.as_str()), "{text}");
         }
-        assert_eq!(text.matches("1970-01-02 00:00  incremental").count(), 101);
+        assert_eq!(text.matches("1970-01-02 00:00  incremental").count(), 100);
+        assert!(text.lines().any(|line| line.starts_with("escape") && line.contains("DAMAGED")), "{text}");
     }
 }

@@ -10,8 +10,9 @@ use ballast_local::standby::{Placement, Stage};
 use ballast_standby::{Cause, FollowOptions, Status, Volume, rfc3339};
 
 use super::group::{FOLLOWING, refuse_promoted};
-use super::sources;
+use super::{behind, sources};
 use crate::cli::standby::FollowArgs;
+use crate::commands::StopSignals;
 use crate::commands::continuous::{POLL, StateLog, check_group, connect, locate, lock, names, supervise};
 use crate::output::command;
 
@@ -38,11 +39,15 @@ pub(super) async fn run(args: FollowArgs) -> anyhow::Result<()> {
     }
     begin_standby(&dir, names.clone(), new, args.replicas.map(usize::from)).await?;
     let group = locate(&dir, &names).await?;
+    if let Err(error) = behind::remember(&dir, &group, &args.repository.resolved(&settings)) {
+        tracing::warn!(%error, "cannot record the repository; a promotion will not compare the standby with it");
+    }
 
     let mut options = FollowOptions::default();
     options.until_ms = args.to.map(|seconds| seconds.saturating_mul(1000));
     let follower = Follower { dir, settings, options, log: StateLog::new(&names) };
-    if let Some(signal) = supervise(&follower.dir, group, |group| follower.run(group)).await? {
+    let mut signals = StopSignals::new()?;
+    if let Some(signal) = supervise(&follower.dir, group, signals.next(), |group| follower.run(group)).await? {
         ensure!(args.to.is_none(), "the rewind was stopped by {signal}; run the command again to continue");
         follower.log.set(&format!("stopped by {signal}; run the command again to continue"));
     }

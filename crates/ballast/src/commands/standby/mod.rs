@@ -1,5 +1,6 @@
 //! `ballast standby`. These commands write the volumes, and `ballast up` keeps them from being served.
 
+mod behind;
 mod drill;
 mod follow;
 mod group;

@@ -12,9 +12,11 @@ use ballast_local::protocol::set_standby_stage;
 use ballast_local::standby::{Placement, Stage};
 use ballast_standby::{Cause, Error, Status, forget_promotion, rfc3339};
 
+use super::behind;
 use super::group::{WAIT_PAUSE, announce, find, is_followed};
 use crate::cli::standby::PromoteArgs;
 use crate::commands::continuous::{connect, locate, lock, names};
+use crate::output::Format;
 
 /// A follower that takes longer to exit is suspended or stuck. The promotion fences it.
 const FOLLOWER_TIMEOUT: Duration = Duration::from_secs(3);
@@ -43,9 +45,13 @@ pub(super) async fn run(args: PromoteArgs) -> anyhow::Result<()> {
         }
         _ => {
             let status = ballast_standby::status(&connect(&dir, &group)).await?;
-            let until_ms = choose(&status, args.rewound)?;
-            if !args.rewound && status.until_ms.is_some() {
-                output.message("the standby was rewound, but --rewound is absent, so its newest state is promoted");
+            let until_ms = choose(&status, args.rewound, args.newest)?;
+            if until_ms.is_none() && !args.accept_loss && !is_followed(&dir, &group)? {
+                check_current(&dir, &group, &status, output).await?;
+            }
+            if status.lost_blocks > 0 {
+                let blocks = status.lost_blocks;
+                output.message(&format!("{blocks} block(s) are unreadable; `ballast backup repair` may restore them"));
             }
             promote(&dir, &group, until_ms).await?
         }
@@ -54,13 +60,33 @@ pub(super) async fn run(args: PromoteArgs) -> anyhow::Result<()> {
     if let Err(error) = forget_promotion(&connect(&dir, &group)).await {
         tracing::warn!(%error, "a hidden snapshot remains; run the command again to delete it");
     }
+    behind::forget(&dir, &group);
     announce(&dir, &members, "promoted", instant_ms, output).await
 }
 
+/// A promoted volume can never catch up, so newer data in the repository needs a decision.
+async fn check_current(dir: &DataDir, group: &[Placement], status: &Status, output: Format) -> anyhow::Result<()> {
+    match behind::newer_ms(dir, group).await {
+        Ok(Some(newer_ms)) => bail!(
+            "no follower runs, and the repository has data of {}, while the standby is at {}; follow until it has \
+             caught up, or add --accept-loss",
+            rfc3339(newer_ms),
+            rfc3339(status.newest_ms.unwrap_or_default())
+        ),
+        Ok(None) => {}
+        Err(error) => output.message(&format!("no follower runs, and the repository may have newer data: {error}")),
+    }
+    Ok(())
+}
+
 /// The limit to promote with. A refusal here leaves the follower running.
-fn choose(status: &Status, rewound: bool) -> anyhow::Result<Option<u64>> {
+fn choose(status: &Status, rewound: bool, newest: bool) -> anyhow::Result<Option<u64>> {
     ensure!(status.newest_ms.is_some(), "{}, so it cannot be promoted", Error::Empty);
     match (status.until_ms, status.rewound_ms) {
+        (Some(until_ms), _) if !rewound && !newest => bail!(
+            "the standby was rewound to {}; add --rewound to serve that state, or --newest to discard it",
+            rfc3339(until_ms)
+        ),
         _ if !rewound => Ok(None),
         (Some(until_ms), Some(_)) => Ok(Some(until_ms)),
         (Some(until_ms), None) => bail!("the rewind to {} is unfinished; run it again", rfc3339(until_ms)),
@@ -98,13 +124,14 @@ mod tests {
     #[test]
     fn only_a_finished_rewind_is_promoted_and_only_on_request() {
         let mut status = Status::default();
-        assert!(choose(&status, false).is_err());
+        assert!(choose(&status, false, false).is_err());
         status.newest_ms = Some(9);
-        assert!(choose(&status, true).is_err());
+        assert!(choose(&status, true, false).is_err());
         status.until_ms = Some(5);
-        assert!(choose(&status, true).is_err());
+        assert!(choose(&status, true, false).is_err());
         status.rewound_ms = Some(4);
-        assert_eq!(choose(&status, true).unwrap(), Some(5));
-        assert_eq!(choose(&status, false).unwrap(), None);
+        assert_eq!(choose(&status, true, false).unwrap(), Some(5));
+        assert!(choose(&status, false, false).is_err());
+        assert_eq!(choose(&status, false, true).unwrap(), None);
     }
 }

@@ -1,6 +1,8 @@
 //! Chooses the source volume of each standby volume. The first start pins it.
 
 use anyhow::{anyhow, bail, ensure};
+use ballast_api::VolumeId;
+use ballast_backup::volume::SnapshotInfo;
 use ballast_backup::{Repository, Settings};
 use ballast_local::standby::{NewStandby, Placement, StandbyRecord};
 use ballast_standby::{Catalog, Error, Origin};
@@ -62,10 +64,24 @@ pub(super) async fn missing(
     for (member, backup) in args.volumes.iter().zip(backups) {
         if existing.iter().all(|volume| volume.name != member.name) {
             let source = backup.snapshot.clone();
+            if let Some(earlier) = args.to.and_then(|to| earlier_volume(&catalog, &source, to.saturating_mul(1000))) {
+                bail!(
+                    "at that time, {} was another volume than it is now; add --source-id {earlier} to rewind that one",
+                    source.volume_name.escape_debug()
+                );
+            }
             new.push(NewStandby::new(member.name.clone(), source.size, source.volume_name, source.volume_id));
         }
     }
     Ok(new)
+}
+
+/// The volume that had this one's name at `until_ms`, if only that has a backup from then.
+fn earlier_volume(catalog: &Catalog, own: &SnapshotInfo, until_ms: u64) -> Option<VolumeId> {
+    let named = catalog.backups().map(|backup| &backup.snapshot).filter(|it| it.volume_name == own.volume_name);
+    let early = Vec::from_iter(named.filter(|snapshot| snapshot.taken_ms <= until_ms));
+    let newest = early.iter().max_by_key(|snapshot| snapshot.taken_ms)?;
+    early.iter().all(|snapshot| snapshot.volume_id != own.volume_id).then(|| newest.volume_id.parse().ok())?
 }
 
 /// Gives `id` to the origin under whose name that volume is backed up.
