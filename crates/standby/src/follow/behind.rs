@@ -1,6 +1,7 @@
 //! Compares a standby with its repository, without a follower.
 
-use ballast_backup::{Repository, Settings};
+use ballast_backup::volume::BLOCK;
+use ballast_backup::{Repository, Settings, Track};
 
 use super::planner::pinned;
 use super::route::Route;
@@ -16,22 +17,27 @@ const MAX_SEGMENTS: usize = 64;
 
 /// The instant of a state in the repository that is newer than the standby's and may have other data.
 pub async fn newer_state(settings: &Settings, volumes: &[Volume], origins: &[Origin]) -> Result<Option<u64>> {
-    let (repository, (_, states)) = (Repository::open(&with_store_timeout(settings)).await?, read(volumes).await?);
+    let (repository, (views, states)) = (Repository::open(&with_store_timeout(settings)).await?, read(volumes).await?);
     let Some(step) = current(&states, None) else { return Ok(None) };
+    let origins = pinned(origins, &states);
+    let changes = |track: &Track| {
+        let own = origins.iter().zip(&views).find(|(origin, _)| origin.volume_id.as_ref() == Some(&track.volume_id));
+        own.is_some_and(|(_, view)| track.increments.iter().any(|it| !it.is_empty() || it.size > view.blocks * BLOCK))
+    };
     let (mut position, mut instant_ms, mut has_changed) = (step.position, step.instant_ms, false);
     for count in 1..=MAX_SEGMENTS {
         let Some(own) = position else { break };
         let Some(segment) = repository.segment(own.next()).await? else { break };
-        has_changed |= count == MAX_SEGMENTS;
-        has_changed |= segment.volumes.iter().flat_map(|track| &track.increments).any(|it| !it.is_empty());
+        has_changed |= count == MAX_SEGMENTS || segment.volumes.iter().any(changes);
         (position, instant_ms) = (Some(segment.position), segment.taken_ms);
     }
-    let (origins, mut catalog) = (pinned(origins, &states), Catalog::default());
+    let mut catalog = Catalog::default();
     catalog.refresh(&repository, &Vec::from_iter(origins.iter().map(|origin| origin.prefix.clone()))).await?;
-    let latest = catalog.latest(&origins).ok().map(|set| Route::to_backups(&set));
+    // Each volume on its own, because the source's group may have changed.
+    let latest = origins.chunks(1).filter_map(|origin| Some(Route::to_backups(&catalog.latest(origin).ok()?)));
     let is_newer = |route: &Route| {
         let is_passed = position.zip(route.position).is_some_and(|(own, other)| own.includes(other));
         route.succeeds(position) || (route.instant_ms > instant_ms && !is_passed)
     };
-    Ok(latest.filter(is_newer).map(|route| route.instant_ms).or(has_changed.then_some(instant_ms)))
+    Ok(latest.filter(is_newer).map(|route| route.instant_ms).max().or(has_changed.then_some(instant_ms)))
 }

@@ -38,6 +38,8 @@ impl Lineage {
         // A newer snapshot shows that this check has passed before.
         if is_continuous && index + 1 == held.len() {
             let has_next = match repository.segment(last.next()).await {
+                // Release 0.2.0 deletes all snapshots but that of the last checkpoint before it takes a new one.
+                _ if all.iter().any(|(at, _)| *at == last) => false,
                 Err(error) if error.is_damage() => true,
                 next => next?.is_some(),
             };

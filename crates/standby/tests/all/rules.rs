@@ -4,7 +4,7 @@ use std::path::Path;
 
 use ballast_api::control::snapshot_request::Action;
 use ballast_backup::internal::Hold;
-use ballast_backup::{BackupInfo, Position};
+use ballast_backup::{BackupInfo, Position, Segment};
 use ballast_backup_volume::Revert;
 use ballast_standby::internal::{newer_state, ship_until};
 use ballast_standby::{self as standby, Catalog, Cause, now_ms};
@@ -203,4 +203,28 @@ async fn the_snapshots_of_a_dead_shipper_yield_to_the_sources_writes() {
         }
     }
     assert_eq!(world.here.snapshot_names(&world.sources[0]).await, [""; 0]);
+}
+
+#[tokio::test]
+async fn a_stopped_standby_knows_of_a_member_that_is_shipped_alone() {
+    let mut world = World::new(2).await;
+    ship_once(&world).await.unwrap();
+    let volumes = world.standby().await;
+    let follower = world.follow(&volumes, None);
+    world.reach(&volumes, 0).await;
+    drop(follower);
+    world.sources.truncate(1);
+    world.write(0..1).await;
+    let alone = ship_once(&world).await.unwrap();
+    let (site, origins) = (settings(world.path(LINKS[1])), ["disk0.", "disk1."].map(|it| origin(it.into())));
+    assert_eq!(newer_state(&site, &volumes, &origins).await.unwrap(), Some(alone.snapshot.taken_ms));
+}
+
+#[tokio::test]
+async fn a_source_that_has_only_its_last_checkpoint_left_is_no_copy() {
+    let world = World::new(1).await;
+    let checkpoint = ship_once(&world).await.unwrap();
+    let position = checkpoint.journal().unwrap().next();
+    world.repository.append(&Segment::new(position, now_ms(), false, Vec::new())).await.unwrap();
+    ship_once(&world).await.unwrap();
 }

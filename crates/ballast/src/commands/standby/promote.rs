@@ -68,7 +68,7 @@ pub(super) async fn run(args: PromoteArgs) -> anyhow::Result<()> {
 async fn check_current(dir: &DataDir, group: &[Placement], status: &Status, output: Format) -> anyhow::Result<()> {
     match behind::newer_ms(dir, group).await {
         Ok(Some(newer_ms)) => bail!(
-            "no follower runs, and the repository has data of {}, while the standby is at {}; follow until it has \
+            "no follower runs, and the repository has a state of {}, while the standby is at {}; follow until it has \
              caught up, or add --accept-loss",
             rfc3339(newer_ms),
             rfc3339(status.newest_ms.unwrap_or_default())
