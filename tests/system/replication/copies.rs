@@ -38,20 +38,23 @@ fn salvage_the_newer_data(cluster: &mut Cluster) -> Result<()> {
 /// Also returns whether pool-2 has won the election after its return, so that the others are forked.
 fn revert_two_pools() -> Result<(Cluster, bool)> {
     let mut cluster = start(3, 3)?;
-    let (pools, saved) = (cluster.data_dir().join("pools"), cluster.scratch().to_owned());
-    let copy =
-        |from, to| process::run(Command::new("cp").current_dir(from).args(["-r", "pool-0", "pool-1"]).arg(to), TIMEOUT);
+    let (data, saved) = (cluster.data_dir().to_owned(), cluster.scratch().to_owned());
+    // Their stamps are restored too, as by a snapshot of a whole machine. Otherwise the old state is never served.
+    let paths = ["pools/pool-0", "pools/pool-1", "stamps/pool-0", "stamps/pool-1"];
+    let copy = |from, to| {
+        process::run(Command::new("cp").current_dir(from).args(["-r", "--parents"]).args(paths).arg(to), TIMEOUT)
+    };
     io(&cluster.url("v"), "write -P 1", 0..1)?;
     wait_converged(&cluster)?;
     cluster.stop()?;
-    copy(&pools, &saved)?;
+    copy(&data, &saved)?;
     cluster.up()?;
     io(&cluster.url("v"), "write -P 2", 0..1)?;
     wait_converged(&cluster)?;
     cluster.stop()?;
-    copy(&saved, &pools)?;
+    copy(&saved, &data)?;
     // While its disk is locked, pool-2 cannot start.
-    let lock = std::fs::File::open(pools.join("pool-2/disk-0.img"))?;
+    let lock = std::fs::File::open(data.join("pools/pool-2/disk-0.img"))?;
     lock.lock()?;
     cluster.spawn()?;
     wait_status(&cluster, "the old state is served", |status| status["volumes"][0]["target_state"] == "online")?;
