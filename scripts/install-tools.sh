@@ -21,6 +21,7 @@ readonly RUST_NEEDED
 readonly SEMVER_CHECKS=0.51.0
 readonly RATTLER=0.30.0
 readonly RUFF=0.16.9
+readonly AZURITE=3.35.0
 readonly ESLINT=9.39.1
 readonly KUBERNETES_VALIDATE=1.37.0
 # This release ignores If-None-Match, which the tests must survive.
@@ -252,12 +253,12 @@ install_ruff() {
   [ -x target/tools/ruff ] && return 0
   pip_install target/tools/ruff-environment "ruff==$RUFF" && ln -sf ruff-environment/bin/ruff target/tools/ruff
 }
-install_eslint() {
-  target/tools/eslint --version >/dev/null 2>&1 && return 0
+from_npm() { # package version program
+  "target/tools/$3" --version >/dev/null 2>&1 && return 0
   { have npm && have node; } || from_conda 'nodejs>=20' node npm || return 1
-  say "installing eslint $ESLINT from npm"
-  npm install --loglevel error --no-audit --no-fund --ignore-scripts --prefix target/tools/eslint-package "eslint@$ESLINT" >/dev/null &&
-    ln -sf eslint-package/node_modules/.bin/eslint target/tools/eslint
+  say "installing $1 $2 from npm"
+  npm install --loglevel error --no-audit --no-fund --ignore-scripts --prefix "target/tools/$1-package" "$1@$2" >/dev/null &&
+    ln -sf "$1-package/node_modules/.bin/$3" "target/tools/$3"
 }
 install_minio() { install_program "minio-server=$MINIO" minio || from_conda minio-server minio; }
 
@@ -306,8 +307,9 @@ if [ "$purpose" = test ]; then
   need cargo-deny licences install_program 'cargo-deny>=0.19,<0.21' cargo-deny
   need kubernetes-validate chart install_kubernetes_validate
   need ruff lint install_ruff
-  need eslint lint install_eslint
+  need eslint lint from_npm eslint "$ESLINT" eslint
   need MinIO s3 install_minio
+  need Azurite s3 from_npm azurite "$AZURITE" azurite-blob
   [ "$tier" = system ] || need promtool monitoring install_promtool
 fi
 left=$(missing_packages)

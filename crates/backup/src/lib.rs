@@ -7,6 +7,7 @@
 //! Each layer imports only from those before it: the public types, `format` (no I/O), `store`,
 //! `run`, `repository`, `inventory`, and `ops`, which holds the operations of [`Repository`].
 
+mod access;
 mod digest;
 mod error;
 mod format;
@@ -21,6 +22,7 @@ mod settings;
 mod store;
 #[cfg(test)]
 mod tests;
+mod traffic;
 pub mod volume;
 
 pub use digest::Digest;
@@ -36,9 +38,11 @@ pub use report::{
 pub use repository::Repository;
 pub use role::CloudRole;
 pub use settings::{Addressing, Credentials, Location, Settings};
+pub use traffic::Traffic;
 
 /// For Ballast's other crates.
 #[doc(hidden)]
 pub mod internal {
+    pub use crate::access::{AZURE_ACCOUNT, AZURE_KEY, GOOGLE_KEY};
     pub use crate::ops::Hold;
 }

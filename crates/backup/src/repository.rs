@@ -171,6 +171,12 @@ impl Repository {
         }
     }
 
+    /// Like [`Self::check_key`], but only for a directory. Writes succeed there even while its file system is unmounted.
+    #[doc(hidden)]
+    pub async fn check_mounted(&self) -> Result<()> {
+        if self.store.may_be_unmounted() { self.check_key().await } else { Ok(()) }
+    }
+
     pub(crate) async fn record<T: Record>(&self, path: &str) -> Result<Stored<T>> {
         let blob = self.store.get(path, max_blob(T::MAX_JSON)).await;
         match blob.and_then(|blob| T::decode(&self.codec, path, &blob).map_err(|why| Error::corrupt(path, why))) {

@@ -10,10 +10,31 @@ use crate::error::{Error, Result};
 const ECS_AGENT: &str = "http://169.254.170.2";
 const INSTANCE_METADATA: &str = "http://169.254.169.254";
 
-/// A source of temporary S3 keys, which are renewed before they expire.
+/// A source of temporary keys, which are renewed before they expire.
 #[derive(Clone)]
-pub struct CloudRole(pub(crate) Issuer);
+pub struct CloudRole(pub(crate) Identity);
 
+#[derive(Clone)]
+pub(crate) enum Identity {
+    Aws(Issuer),
+    /// The metadata server serves GKE's workload identity, or else the machine's service account.
+    Google {
+        metadata_host: String,
+    },
+    Azure(AzureIdentity),
+}
+
+/// A workload identity, and the storage account that it may use.
+#[derive(Clone)]
+pub(crate) struct AzureIdentity {
+    pub(crate) account: String,
+    pub(crate) client: String,
+    pub(crate) tenant: String,
+    pub(crate) token_file: String,
+    pub(crate) authority: String,
+}
+
+/// A source of S3 keys.
 #[derive(Clone)]
 pub(crate) enum Issuer {
     /// The default endpoint is the STS of the bucket's region.
@@ -44,7 +65,12 @@ impl CloudRole {
             (Some(arn), Some(file)) => {
                 let session = get("AWS_ROLE_SESSION_NAME").unwrap_or_else(|| String::from("ballast"));
                 let endpoint = get("AWS_ENDPOINT_URL_STS");
-                return Ok(Self(Issuer::WebIdentity { endpoint, arn, session, token_file: file.into() }));
+                return Ok(Self(Identity::Aws(Issuer::WebIdentity {
+                    endpoint,
+                    arn,
+                    session,
+                    token_file: file.into(),
+                })));
             }
             (None, None) => {}
             _ => return invalid("set both AWS_ROLE_ARN and AWS_WEB_IDENTITY_TOKEN_FILE, or neither"),
@@ -53,13 +79,17 @@ impl CloudRole {
         let relative = relative.map(|path| format!("{ECS_AGENT}/{}", path.trim_start_matches('/')));
         if let Some(url) = relative.or_else(|| get("AWS_CONTAINER_CREDENTIALS_FULL_URI")) {
             let token_file = get("AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE").map(PathBuf::from);
-            return Ok(Self(Issuer::Container { url, token_file, token: get("AWS_CONTAINER_AUTHORIZATION_TOKEN") }));
+            return Ok(Self(Identity::Aws(Issuer::Container {
+                url,
+                token_file,
+                token: get("AWS_CONTAINER_AUTHORIZATION_TOKEN"),
+            })));
         }
         if get("AWS_EC2_METADATA_DISABLED").is_some_and(|value| text::flag(&value) != Some(false)) {
             return invalid("no variable selects one, and AWS_EC2_METADATA_DISABLED is set");
         }
         let endpoint = get("AWS_EC2_METADATA_SERVICE_ENDPOINT").unwrap_or_else(|| INSTANCE_METADATA.to_owned());
-        Ok(Self(Issuer::Instance { endpoint }))
+        Ok(Self(Identity::Aws(Issuer::Instance { endpoint })))
     }
 }
 
@@ -75,6 +105,10 @@ impl Issuer {
 
 impl fmt::Debug for CloudRole {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("CloudRole").field(&self.0.name()).finish()
+        let name = match &self.0 {
+            Identity::Aws(issuer) => issuer.name(),
+            Identity::Google { .. } | Identity::Azure(_) => "workload identity",
+        };
+        f.debug_tuple("CloudRole").field(&name).finish()
     }
 }

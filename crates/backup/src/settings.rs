@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
 use ballast_input::text;
@@ -9,6 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::error::{Error, Result};
 use crate::role::CloudRole;
+use crate::traffic::{Meter, Traffic};
 
 /// Leaves room for the repository's own paths in S3's limit of 1024 bytes.
 const MAX_PREFIX: usize = 700;
@@ -29,12 +31,35 @@ impl PartialEq for Location {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Place {
-    S3 { bucket: String, prefix: String },
+    Bucket { provider: Provider, bucket: String, prefix: String },
     Directory(PathBuf),
 }
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Provider {
+    S3,
+    Google,
+    Azure,
+}
+
+impl Provider {
+    pub(crate) fn scheme(self) -> &'static str {
+        match self {
+            Self::S3 => "s3",
+            Self::Google => "gs",
+            Self::Azure => "az",
+        }
+    }
+
+    fn of(scheme: &str) -> Option<Self> {
+        [Self::S3, Self::Google, Self::Azure]
+            .into_iter()
+            .find(|provider| scheme.eq_ignore_ascii_case(provider.scheme()))
+    }
+}
+
 impl Location {
-    /// Parses `s3://BUCKET[/PREFIX]`, `file:///DIRECTORY` or a path, which is made absolute.
+    /// Parses `s3://BUCKET[/PREFIX]`, the same with `gs://` or `az://`, `file:///DIRECTORY`, or a path, which is made absolute.
     /// Nothing is percent-decoded. Blanks around the text count only if a repository exists under the name
     /// with them. A new one whose name ends with a space needs a slash after it.
     pub fn parse(url: &str) -> Result<Self> {
@@ -46,7 +71,7 @@ impl Location {
     pub fn path(&self) -> Option<&Path> {
         match &self.place {
             Place::Directory(path) => Some(path),
-            Place::S3 { .. } => None,
+            Place::Bucket { .. } => None,
         }
     }
 
@@ -64,7 +89,7 @@ impl Place {
             return invalid("it must have 1 to 4096 bytes and no control characters");
         }
         match url.split_once(':') {
-            Some((scheme, rest)) if scheme.eq_ignore_ascii_case("s3") && rest.starts_with("//") => {
+            Some((scheme, rest)) if let Some(provider) = Provider::of(scheme).filter(|_| rest.starts_with("//")) => {
                 let (bucket, prefix) = rest[2..].split_once('/').unwrap_or((&rest[2..], ""));
                 let prefix = prefix.trim_end_matches('/');
                 if !is_word(bucket, 255) {
@@ -76,7 +101,7 @@ impl Place {
                 {
                     return invalid("a prefix has at most 700 bytes and no empty, '.' or '..' parts");
                 }
-                Ok(Self::S3 { bucket: bucket.to_owned(), prefix: prefix.to_owned() })
+                Ok(Self::Bucket { provider, bucket: bucket.to_owned(), prefix: prefix.to_owned() })
             }
             Some((scheme, rest)) if scheme.eq_ignore_ascii_case("file") && rest.starts_with("///") => {
                 Ok(Self::directory(Path::new(&rest[2..])))
@@ -86,7 +111,7 @@ impl Place {
             }
             // A mistyped URL must not become a local directory.
             Some((scheme, _)) if !scheme.contains('/') => {
-                invalid("expected s3://BUCKET[/PREFIX], file:///DIRECTORY or a path")
+                invalid("expected s3://BUCKET[/PREFIX], the same with gs:// or az://, file:///DIRECTORY or a path")
             }
             _ => match std::path::absolute(url) {
                 Ok(path) => Ok(Self::directory(&path)),
@@ -111,8 +136,10 @@ pub(crate) fn is_word(text: &str, max_len: usize) -> bool {
 impl fmt::Display for Location {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let url = match &self.place {
-            Place::S3 { bucket, prefix } if prefix.is_empty() => format!("s3://{bucket}"),
-            Place::S3 { bucket, prefix } => format!("s3://{bucket}/{prefix}"),
+            Place::Bucket { provider, bucket, prefix } if prefix.is_empty() => {
+                format!("{}://{bucket}", provider.scheme())
+            }
+            Place::Bucket { provider, bucket, prefix } => format!("{}://{bucket}/{prefix}", provider.scheme()),
             Place::Directory(path) => path.display().to_string(),
         };
         write!(f, "{url}{}", if url.ends_with(text::is_blank) { "/" } else { "" })
@@ -142,7 +169,7 @@ impl std::str::FromStr for Addressing {
     }
 }
 
-/// Fixed S3 keys.
+/// Fixed keys. For Azure, they are the account's name and its key. For Google, the secret is a service account's key.
 #[derive(Clone)]
 pub struct Credentials {
     /// As in `AWS_ACCESS_KEY_ID`.
@@ -177,11 +204,11 @@ impl fmt::Debug for Credentials {
 pub struct Settings {
     /// The bucket or directory.
     pub location: Location,
-    /// The S3 server's URL, with `https://` or `http://`. The default is AWS.
+    /// The server's URL, with `https://` or `http://`. The default is that of AWS, Google or Azure.
     pub endpoint: Option<String>,
     /// The S3 region. The default is `us-east-1`.
     pub region: Option<String>,
-    /// Required for S3, unless there is a `role`.
+    /// Required for a bucket, unless there is a `role`.
     pub credentials: Option<Credentials>,
     /// Used instead of `credentials`. Without it, no metadata service is ever contacted.
     pub role: Option<CloudRole>,
@@ -199,6 +226,7 @@ pub struct Settings {
     /// How long to retry while the S3 server is unavailable. The default is ten minutes, or 20 s as long
     /// as no connection to it has been made.
     pub retry_for: Option<Duration>,
+    pub(crate) meter: Arc<Meter>,
 }
 
 impl Settings {
@@ -216,7 +244,13 @@ impl Settings {
             addressing: Addressing::Path,
             proxy: None,
             retry_for: None,
+            meter: Arc::default(),
         }
+    }
+
+    /// The traffic of all repositories that were opened with these settings or a clone of them.
+    pub fn traffic(&self) -> Traffic {
+        self.meter.read()
     }
 
     /// The passphrase of a new repository. Nobody would repeat the blanks around it, so they are not part of it.

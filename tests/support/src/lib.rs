@@ -1,5 +1,6 @@
 //! Code that the tests of several crates share.
 
+mod azurite;
 mod minio;
 mod rng;
 mod s3;
@@ -7,6 +8,7 @@ mod seaweedfs;
 mod seeds;
 pub mod situations;
 
+pub use azurite::Azurite;
 pub use minio::Minio;
 pub use rng::Rng;
 pub use seaweedfs::SeaweedFs;

@@ -18,18 +18,23 @@ pub(crate) fn find_program(name: &str) -> Option<PathBuf> {
     let program = candidates.find(|program| program.is_file());
     if program.is_none() {
         // Unlike `eprintln!`, this is not captured by the test harness.
-        writeln!(std::io::stderr(), "SKIPPED: no S3 server `{name}`; run scripts/install-tools.sh").ok();
+        writeln!(std::io::stderr(), "SKIPPED: no object store `{name}`; run scripts/install-tools.sh").ok();
     }
     program
 }
 
 /// Sends a signed request with these further arguments of curl, and returns the HTTP status.
 pub(crate) fn request(method: &str, url: &str, arguments: &[&str]) -> String {
+    let user = format!("{ACCESS_KEY}:{SECRET_KEY}");
+    let signature = ["--aws-sigv4", "aws:amz:us-east-1:s3", "--header", "x-amz-content-sha256: UNSIGNED-PAYLOAD"];
+    unsigned_request(method, url, &[&signature, &["--user", &user][..], arguments].concat())
+}
+
+/// Like [`request`], without the signature of S3.
+pub(crate) fn unsigned_request(method: &str, url: &str, arguments: &[&str]) -> String {
     let mut curl = Command::new("curl");
     curl.args(["--disable", "--silent", "--noproxy", "*", "--max-time", "20", "--output", "/dev/null"])
-        .args(["--write-out", "%{http_code}", "--request", method, "--aws-sigv4", "aws:amz:us-east-1:s3"])
-        .args(["--header", "x-amz-content-sha256: UNSIGNED-PAYLOAD"])
-        .args(["--user", &format!("{ACCESS_KEY}:{SECRET_KEY}")])
+        .args(["--write-out", "%{http_code}", "--request", method])
         .args(arguments)
         .arg(url);
     String::from_utf8_lossy(&curl.output().expect("curl is installed").stdout).into_owned()

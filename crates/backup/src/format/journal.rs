@@ -85,6 +85,9 @@ pub struct Segment {
     pub taken_ms: u64,
     /// Whether that state also becomes a checkpoint.
     pub checkpoint: bool,
+    /// No host had the volumes attached, so this state has every write. A planned switchover waits for it.
+    #[serde(default, rename = "final", skip_serializing_if = "std::ops::Not::not")]
+    pub is_final: bool,
     /// The same volumes in every segment of a journal.
     pub volumes: Vec<Track>,
 }
@@ -92,7 +95,7 @@ pub struct Segment {
 impl Segment {
     /// Creates a segment from its fields.
     pub fn new(position: Position, taken_ms: u64, checkpoint: bool, volumes: Vec<Track>) -> Self {
-        Self { position, taken_ms, checkpoint, volumes }
+        Self { position, taken_ms, checkpoint, is_final: false, volumes }
     }
 }
 

@@ -1,6 +1,6 @@
 //! Merges runs into one that holds only their live blocks.
 
-use super::plan::{Group, Usage, merge_from};
+use super::plan::{Group, Merging, Usage, budgeted_merge_from, merge_from};
 use super::verify::read_back;
 use crate::error::{Error, Result};
 use crate::format::layout::{self, Id};
@@ -19,7 +19,7 @@ use crate::store::blocking;
 pub(super) async fn compact(
     packs: &Packs,
     group: &Group,
-    tuning: &Tuning,
+    (tuning, merging): (&Tuning, Merging),
     found: &mut Vec<Replacement>,
     progress: OnProgress<'_>,
 ) -> Result<()> {
@@ -39,7 +39,11 @@ pub(super) async fn compact(
         }
     }
     let (runs, usage): (Vec<Run>, Vec<Usage>) = kept.into_iter().unzip();
-    let Some(from) = merge_from(&usage, tuning.cheap_rewrite_bytes) else { return Ok(()) };
+    let from = match merging {
+        Merging::Eager => merge_from(&usage, tuning.cheap_rewrite_bytes),
+        Merging::Budgeted => budgeted_merge_from(&usage),
+    };
+    let Some(from) = from else { return Ok(()) };
     let needed: u64 = usage[from..].iter().map(|run| run.bytes.saturating_sub(run.dead)).sum();
     if packs.store.free_bytes().await.is_some_and(|free| free < needed) {
         let reason = format!("merging the remaining backups needs {needed} bytes");

@@ -14,7 +14,8 @@ use crate::repository::{Repository, Stored};
 use crate::run::Packs;
 
 impl Repository {
-    /// The complete backups that depend on a pack which an earlier operation found damaged. It reads no pack.
+    /// The complete backups that depend on a pack which an earlier operation found damaged, and the checkpoints whose
+    /// journal a verification found damaged. It reads no pack.
     pub async fn damaged_backups(&self) -> Result<Vec<BackupName>> {
         let volumes: Vec<Id> =
             self.store.folders(layout::DAMAGE).await?.iter().filter_map(|name| Id::parse(name)).collect();
@@ -27,7 +28,7 @@ impl Repository {
             let recorded = self.recorded_damage(volume).await?;
             for (name, _) in inventory.of(volume, layout::BACKUPS) {
                 if let Stored::Found(manifest) = self.record::<Manifest>(&layout::manifest(&name)).await?
-                    && recorded.iter().any(|pack| manifest.needs(*pack))
+                    && recorded.iter().any(|pack| manifest.needs(*pack) || *pack == manifest.backup.journal_marker())
                 {
                     damaged.push(name);
                 }
@@ -54,8 +55,10 @@ impl Repository {
 
     /// Records those of the objects that are packs. The markers are empty, so they fit in a full repository.
     pub(super) async fn record_damage(&self, damage: &[Damage]) {
-        let markers: BTreeSet<String> =
-            damage.iter().filter_map(|damage| layout::damage_marker(&damage.object)).collect();
+        self.put_markers(damage.iter().filter_map(|damage| layout::damage_marker(&damage.object)).collect()).await;
+    }
+
+    pub(super) async fn put_markers(&self, markers: BTreeSet<String>) {
         for marker in markers {
             if let Err(error) = self.store.put(&marker, Bytes::new()).await {
                 tracing::warn!(%error, "cannot record the damage in the repository; the next backup must be a full one");

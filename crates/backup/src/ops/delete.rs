@@ -10,7 +10,7 @@ use futures_util::TryStreamExt;
 
 use super::ATTEMPTS;
 use super::compact::compact;
-use super::plan::{groups, skipped_by_all};
+use super::plan::{Merging, groups, skipped_by_all, worth_reading};
 use crate::error::{Error, Result};
 use crate::format::layout::{self, Id};
 use crate::format::records::{Cleanup, Manifest, Pending, Record, Run};
@@ -25,6 +25,7 @@ struct Job<'a> {
     packs: Packs,
     /// The backup to delete. It is cleared once it is gone.
     target: Option<&'a BackupName>,
+    merging: Merging,
     wait: Duration,
     progress: OnProgress<'a>,
     removed_bytes: u64,
@@ -43,6 +44,16 @@ impl Repository {
     ///
     /// It also finishes the cleanup of interrupted deletions, even if the name is unknown.
     pub async fn delete(&self, name: &BackupName, progress: OnProgress<'_>) -> Result<Deleted> {
+        self.delete_with(name, Merging::Eager, progress).await
+    }
+
+    /// Like [`Self::delete`], but it rewrites data only if that frees twice as much, or if there are many small runs.
+    #[doc(hidden)]
+    pub async fn expire(&self, name: &BackupName) -> Result<Deleted> {
+        self.delete_with(name, Merging::Budgeted, &|_| {}).await
+    }
+
+    async fn delete_with(&self, name: &BackupName, merging: Merging, progress: OnProgress<'_>) -> Result<Deleted> {
         let mut deleted = Deleted::default();
         let (mut volumes, mut marked) = (BTreeSet::new(), BTreeSet::new());
         for (path, owner) in self.owners(name).await? {
@@ -63,14 +74,14 @@ impl Repository {
             }
         }
         for volume in &volumes {
-            self.clean(*volume, Some(name), &mut deleted, progress).await?;
+            self.clean(*volume, Some(name), merging, &mut deleted, progress).await?;
         }
         match self.store.list(layout::CLEANUP).try_collect::<Vec<_>>().await {
             Ok(marks) => marked.extend(marks.iter().filter_map(|mark| Id::parse(&mark.name))),
             Err(error) => deleted.deferred = deleted.deferred.or(Some(error.to_string())),
         }
         for volume in marked.difference(&volumes) {
-            self.clean(*volume, None, &mut deleted, progress).await?;
+            self.clean(*volume, None, merging, &mut deleted, progress).await?;
         }
         Ok(deleted)
     }
@@ -108,11 +119,13 @@ impl Repository {
         &self,
         volume: Id,
         target: Option<&BackupName>,
+        merging: Merging,
         deleted: &mut Deleted,
         progress: OnProgress<'_>,
     ) -> Result<()> {
         let wait = if target.is_some() { self.lock_wait } else { Duration::ZERO };
-        let mut job = Job { packs: self.packs(volume), target, wait, progress, removed_bytes: 0, added_bytes: 0 };
+        let mut job =
+            Job { packs: self.packs(volume), target, merging, wait, progress, removed_bytes: 0, added_bytes: 0 };
         let mut result = self.clean_with_retries(&mut job).await;
         if job.target.is_some() && matches!(result, Err(Error::Full { .. } | Error::Denied { .. })) {
             result = Box::pin(self.delete_without_writing(&mut job)).await;
@@ -152,8 +165,11 @@ impl Repository {
         let path = layout::cleanup(job.packs.volume);
         let (mut cleanup, mut obstacle) = (Cleanup::default(), None);
         for group in groups(&manifests.iter().map(|manifest| manifest.runs.clone()).collect::<Vec<_>>()) {
+            let Some(group) = (if job.merging == Merging::Eager { Some(group) } else { worth_reading(&group) }) else {
+                continue;
+            };
             let (packs, mut found) = (job.packs.skipping(&skipped_by_all(&group, &manifests)), Vec::new());
-            let mut result = compact(&packs, &group, &self.tuning, &mut found, job.progress).await;
+            let mut result = compact(&packs, &group, (&self.tuning, job.merging), &mut found, job.progress).await;
             if !found.is_empty() {
                 job.added_bytes += found.iter().filter(|each| each.is_merge()).map(|each| each.new.bytes).sum::<u64>();
                 cleanup.replacements.append(&mut found);

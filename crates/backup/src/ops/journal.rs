@@ -1,11 +1,13 @@
 //! Writes, reads and trims journals. Each has one writer, so only trimming needs a lock.
 
+use std::ops::RangeInclusive;
+
 use futures_util::TryStreamExt as _;
 
 use super::create::Upload;
 use crate::error::Result;
 use crate::format::journal::{Increment, JOURNAL_LABEL, OBSTACLE_SUFFIX, Obstacle, Position, Segment};
-use crate::format::layout;
+use crate::format::layout::{self, Id, PackId};
 use crate::format::records::Manifest;
 use crate::name::BackupName;
 use crate::report::BackupInfo;
@@ -16,6 +18,11 @@ impl BackupInfo {
     /// Where a journal continues this backup.
     pub fn journal(&self) -> Option<Position> {
         Position::parse(self.labels.get(JOURNAL_LABEL)?)
+    }
+
+    /// Stands for the segments after this checkpoint among the volume's damage markers. No such pack exists.
+    pub(super) fn journal_marker(&self) -> PackId {
+        PackId { run: Id::of(self.name.as_str().as_bytes()), number: 0 }
     }
 }
 
@@ -59,11 +66,33 @@ impl Repository {
 
     /// The newest segment in the journal of `position`.
     pub async fn last_segment(&self, position: Position) -> Result<Option<Segment>> {
+        self.segment(Position { number: self.last_number(position).await?, ..position }).await
+    }
+
+    async fn last_number(&self, position: Position) -> Result<u64> {
         let (mut entries, mut number) = (self.store.list(&layout::segments(position.journal)), 0);
         while let Some(entry) = entries.try_next().await? {
             number = number.max(entry.name.parse().unwrap_or(0));
         }
-        self.segment(Position { number, ..position }).await
+        Ok(number)
+    }
+
+    /// The numbers of the segments that lead from a checkpoint to its volume's next one, or else to the journal's end.
+    pub(super) async fn segments_after(&self, checkpoint: &BackupInfo, at: Position) -> Result<RangeInclusive<u64>> {
+        let mut last = None;
+        for other in self.names().await?.iter().filter(|other| other.as_str().ends_with(&at.suffix())) {
+            if let Stored::Found(Manifest { backup, .. }) = self.record(&layout::manifest(other)).await?
+                && backup.snapshot.volume_id == checkpoint.snapshot.volume_id
+                && let Some(later) = backup.journal().filter(|later| later.includes(at.next()))
+            {
+                last = Some(later.number.min(last.unwrap_or(u64::MAX)));
+            }
+        }
+        let last = match last {
+            Some(last) => last,
+            None => self.last_number(at).await?,
+        };
+        Ok(at.next().number..=last)
     }
 
     /// Removes the segments that only this backup leads to. It precedes the backup's deletion, so that a

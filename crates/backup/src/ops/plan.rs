@@ -2,12 +2,27 @@
 
 use std::collections::{HashMap, HashSet};
 
-use crate::format::records::{Manifest, Run, Skipped, is_skipped};
+use crate::format::records::{Manifest, Run, Skipped, is_skipped, total_bytes};
 
 /// Runs that are rewritten must be at least one part in this many garbage.
 const GARBAGE_DIVISOR: u64 = 10;
 /// Up to this many runs at the end of a group are not merged just to reduce their number.
 const TOLERATED_RUNS: usize = 4;
+/// Within the budget, a merge frees this many bytes for each that it uploads.
+const FREED_PER_UPLOADED: u64 = 2;
+/// Beyond this many runs, the small ones are merged whatever that frees. It is four hours of default checkpoints.
+const BUDGETED_RUNS: usize = 64;
+/// Such a merge multiplies the size of each run by at least this, which limits how often a byte is rewritten.
+const GROWTH: u64 = 16;
+
+/// What a deletion may spend on merges.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Merging {
+    /// For the rare deletions of a user or a schedule.
+    Eager,
+    /// For checkpoints, which expire every few minutes.
+    Budgeted,
+}
 
 /// Runs that occur only together and in this order, so no backup needs a state between them.
 #[derive(Debug, PartialEq, Eq)]
@@ -73,4 +88,23 @@ pub(crate) fn merge_from(runs: &[Usage], cheap_bytes: u64) -> Option<usize> {
         let crowded = tail.len() > TOLERATED_RUNS && own.bytes <= bytes - own.bytes;
         cheap || wasteful || crowded
     })
+}
+
+/// Like [`merge_from`], for [`Merging::Budgeted`].
+pub(crate) fn budgeted_merge_from(runs: &[Usage]) -> Option<usize> {
+    (0..runs.len().saturating_sub(1)).find(|&from| {
+        let (own, tail) = (runs[from], &runs[from..]);
+        let bytes: u64 = tail.iter().map(|run| run.bytes).sum();
+        let dead: u64 = tail.iter().map(|run| run.dead).sum();
+        let pays = dead >= bytes.saturating_sub(dead).saturating_mul(FREED_PER_UPLOADED);
+        pays || (tail.len() > BUDGETED_RUNS && own.bytes <= bytes / GROWTH)
+    })
+}
+
+/// The part of a group whose indexes are worth reading for a budgeted merge. Most of a run can be garbage only if
+/// the later ones are at least half as large, so a large base is left unread.
+pub(crate) fn worth_reading(group: &Group) -> Option<Group> {
+    let later = |from: usize| total_bytes(&group.runs[from + 1..]);
+    let from = (0..group.runs.len().saturating_sub(1)).find(|&from| group.runs[from].bytes / 2 <= later(from))?;
+    Some(Group { runs: group.runs[from..].to_vec(), first: group.first && from == 0 })
 }

@@ -31,8 +31,9 @@ impl Repository {
         let needed = self.needed_packs(&inventory, packs.volume, &manifests).await?;
         let is_garbage = |run, number| needed.get(&run).is_none_or(|packs| number >= *packs);
         self.remove_packs(packs, is_garbage, removed_bytes).await?;
-        let markers =
-            self.recorded_damage(packs.volume).await?.into_iter().filter(|pack| is_garbage(pack.run, pack.number));
+        let mut markers = self.recorded_damage(packs.volume).await?;
+        markers.retain(|pack| is_garbage(pack.run, pack.number));
+        let markers = markers.into_iter().filter(|pack| manifests.iter().all(|it| it.backup.journal_marker() != *pack));
         self.store.delete_all(markers.map(|pack| layout::damaged_pack(packs.volume, pack)).collect()).await?;
         for folder in [layout::packs(packs.volume), layout::damaged_packs(packs.volume)] {
             self.store.remove_temporary_files(&folder).await?;

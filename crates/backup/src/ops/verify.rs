@@ -6,11 +6,12 @@ use futures_util::{StreamExt, stream};
 
 use super::ATTEMPTS;
 use crate::error::{Error, Result};
+use crate::format::journal::{Increment, Position};
 use crate::format::layout::{self, Id, PackId};
 use crate::format::pack::MAX_VOLUME;
 use crate::format::records::{MAX_SKIPPED, Manifest, Run, Skipped};
 use crate::name::BackupName;
-use crate::report::{Damage, OnProgress, Phase, Progress, Verification};
+use crate::report::{BackupInfo, Damage, OnProgress, Phase, Progress, Verification};
 use crate::repository::Repository;
 use crate::run::Packs;
 use crate::run::reader::Pack;
@@ -21,6 +22,8 @@ impl Repository {
     /// Downloads and checks all objects of the named backups, and returns a result for each name, in
     /// order. Shared objects are read once. Damage is reported in the results and is not an error. It is
     /// also recorded in the repository, so that the next backup uploads that data again.
+    ///
+    /// The result of a checkpoint includes the journal that follows it, which only a standby needs.
     pub async fn verify(&self, names: &[BackupName], progress: OnProgress<'_>) -> Result<Vec<Verification>> {
         let results = self.verify_existing(names, progress).await?;
         let found: HashSet<&BackupName> = results.iter().map(|result| &result.name).collect();
@@ -100,6 +103,7 @@ impl Repository {
     ) -> Result<Option<Verification>> {
         // Without a lock, a deletion may replace the packs while they are read. That is no damage.
         let mut damaged: Option<(Manifest, Verification)> = None;
+        let mut has_damaged_journal = false;
         for _ in 0..=ATTEMPTS {
             let manifest = match self.manifest(name).await {
                 Ok(manifest) if self.codec.volume(&manifest.backup.snapshot.volume_id) == packs.volume => manifest,
@@ -108,15 +112,54 @@ impl Repository {
             };
             if let Some((_, result)) = damaged.take().filter(|(earlier, _)| *earlier == manifest) {
                 self.record_damage(&result.damage).await;
+                if has_damaged_journal {
+                    let marker = layout::damaged_pack(packs.volume, manifest.backup.journal_marker());
+                    self.put_markers([marker].into()).await;
+                }
                 return Ok(Some(result));
             }
-            let result = verifier.backup(&packs.skipping(&manifest.skipped), &manifest, recorded).await?;
+            let mut result = verifier.backup(&packs.skipping(&manifest.skipped), &manifest, recorded).await?;
+            let in_backup = result.damage.len();
+            self.verify_journal(&manifest.backup, verifier, &mut result).await?;
+            has_damaged_journal = result.damage.len() > in_backup;
+            verifier.intact.extend(recorded.get(&manifest.backup.journal_marker()).filter(|_| !has_damaged_journal));
             if result.is_ok() {
                 return Ok(Some(result));
             }
             damaged = Some((manifest, result));
         }
         Err(Error::Locked(layout::manifest(name)))
+    }
+
+    /// Adds the volume's part of the segments after a checkpoint to its result. A standby cannot get past damage, so
+    /// the first ends the check.
+    async fn verify_journal(
+        &self,
+        checkpoint: &BackupInfo,
+        verifier: &mut Verifier<'_>,
+        result: &mut Verification,
+    ) -> Result<()> {
+        let Some(start) = checkpoint.journal() else { return Ok(()) };
+        let (packs, known) = (self.packs(start.journal).of_journal(), result.damage.len());
+        for number in self.segments_after(checkpoint, start).await? {
+            let position = Position { number, ..start };
+            result.objects += 1;
+            let missing = || Error::Missing { object: position.path() };
+            let tracks = match self.segment(position).await.and_then(|segment| segment.ok_or_else(missing)) {
+                Ok(segment) => segment.volumes,
+                Err(error) => return Damage::from_error(error).map(|damage| result.damage.push(damage)),
+            };
+            let own = tracks.into_iter().filter(|track| track.volume_id == checkpoint.snapshot.volume_id);
+            for Increment { run, size, .. } in own.flat_map(|track| track.increments).collect::<Vec<_>>() {
+                result.objects += u64::from(run.packs);
+                result.bytes = result.bytes.saturating_add(run.bytes);
+                result.damage.extend(verifier.run(&packs, run, size, &BTreeSet::new()).await?.1);
+            }
+            if result.damage.len() > known {
+                break;
+            }
+        }
+        Ok(())
     }
 }
 

@@ -86,7 +86,8 @@ pub(crate) enum Cause {
     Other,
 }
 
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{reason}")]
 pub(crate) struct Failure {
     pub(crate) cause: Cause,
     pub(crate) reason: String,
@@ -127,6 +128,11 @@ pub(crate) trait Backend: Send + Sync {
     /// The free space, if the store tells.
     fn free_bytes(&self) -> Reply<'_, Option<u64>> {
         Box::pin(async { Ok(None) })
+    }
+
+    /// Whether writes can succeed while the repository is absent, as in the mount point of a share.
+    fn may_be_unmounted(&self) -> bool {
+        false
     }
 
     /// Whether a response has shown that deleted objects keep their space.

@@ -68,6 +68,10 @@ impl Directory {
 }
 
 impl Backend for Directory {
+    fn may_be_unmounted(&self) -> bool {
+        true
+    }
+
     fn get<'a>(&'a self, path: &'a str, offset: Option<u64>, len: usize) -> Reply<'a, (Bytes, u64)> {
         self.run(path, move |path| {
             let mut file = File::open(path)?;

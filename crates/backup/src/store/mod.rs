@@ -1,10 +1,14 @@
 //! Objects in a bucket or directory, with retries, size limits and errors that name the object.
 
 pub(crate) mod backend;
+mod cloud;
 mod directory;
 pub(crate) mod lock;
+mod metered;
 mod retry;
 pub(crate) mod s3;
+mod tls;
+mod transport;
 
 use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -17,13 +21,15 @@ use tokio::time::Instant;
 
 pub(crate) use self::backend::Entry;
 use self::backend::{Backend, Cause, Cursor, Failure, Listed, Payload, Reply};
+use self::cloud::Cloud;
 use self::directory::Directory;
+use self::metered::Metered;
 use self::retry::{Outage, Suspicion};
 use self::s3::S3;
 use crate::error::{Error, Result};
 use crate::format::config::MAX_CONFIG;
 use crate::format::layout::{CONFIG, Id};
-use crate::settings::{Place, Settings, Tuning};
+use crate::settings::{Place, Provider, Settings, Tuning};
 
 /// The only action for which "not found" means that an object is missing.
 const READ: &str = "read";
@@ -32,11 +38,19 @@ const MAX_PAGES: u32 = 100_000;
 
 /// Blocks on the file system, but sends no request. `create` creates a missing directory.
 pub(crate) fn connect(settings: &Settings, tuning: &Tuning, create: bool) -> Result<Store> {
-    let backend: Arc<dyn Backend> = match &settings.location.place {
-        Place::S3 { bucket, prefix } => Arc::new(S3::new(settings, tuning, bucket, prefix)?),
-        Place::Directory(path) => Arc::new(Directory::open(path, create)?),
+    let backend: Box<dyn Backend> = match &settings.location.place {
+        Place::Bucket { provider: Provider::S3, bucket, prefix } => {
+            Box::new(S3::new(settings, tuning, bucket, prefix)?)
+        }
+        Place::Bucket { provider: Provider::Google, bucket, prefix } => {
+            Box::new(Cloud::google(settings, tuning, bucket, prefix)?)
+        }
+        Place::Bucket { provider: Provider::Azure, bucket, prefix } => {
+            Box::new(Cloud::azure(settings, tuning, bucket, prefix)?)
+        }
+        Place::Directory(path) => Box::new(Directory::open(path, create)?),
     };
-    Ok(Store::new(backend, settings.retry_for))
+    Ok(Store::new(Arc::new(Metered { backend, meter: settings.meter.clone() }), settings.retry_for))
 }
 
 #[derive(Clone)]
@@ -57,6 +71,11 @@ impl Store {
 
     pub(crate) fn keeps_versions(&self) -> bool {
         self.backend.keeps_versions()
+    }
+
+    /// See [`Backend::may_be_unmounted`].
+    pub(crate) fn may_be_unmounted(&self) -> bool {
+        self.backend.may_be_unmounted()
     }
 
     /// Reads a whole object of at most `limit` bytes.

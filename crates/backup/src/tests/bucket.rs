@@ -90,7 +90,7 @@ async fn minio() {
 }
 
 /// What the format requires of a store, and how damage looks through S3.
-async fn semantics(repository: &Repository) {
+pub(super) async fn semantics(repository: &Repository) {
     let store = &repository.store;
     let attempts = (0..8).map(|each| put_once(store, "scratch/once", vec![each].into(), Duration::from_secs(60)));
     let won = futures_util::future::try_join_all(attempts).await.unwrap();
@@ -117,7 +117,7 @@ async fn semantics(repository: &Repository) {
     assert!(matches!(restore(repository, &snapshot).await, Err(Error::Missing { object }) if object == path));
 }
 
-async fn long_listings(repository: &Repository) {
+pub(super) async fn long_listings(repository: &Repository) {
     const PACKS: u64 = 1030;
     let zone = u64::from(ZONE_BLOCKS);
     let mut volume = Volume::new("v", PACKS * zone);

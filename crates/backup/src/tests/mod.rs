@@ -1,6 +1,7 @@
 //! Tests of whole operations, on model volumes. `BALLAST_BACKUP_SEEDS` raises the number of seeds.
 
 mod bucket;
+mod clouds;
 mod concurrency;
 mod damage;
 mod faults;

@@ -249,10 +249,12 @@ fn locations() {
         (" S3://b/x \n", "s3://b/x"),
         ("/x//y/", "/x/y"),
         ("/x /", "/x /"),
+        ("GS://b/p/", "gs://b/p"),
+        ("az://c", "az://c"),
     ] {
         assert_eq!(Location::parse(text).unwrap().to_string(), shown);
     }
-    for text in ["", "s3://", "s3:/b", "s3://k:s@b", "s3://b//x", "s3://b/../x", "gs://b", "file://x", "a\nb"] {
+    for text in ["", "s3://", "s3:/b", "s3://k:s@b", "s3://b//x", "s3://b/../x", "ftp://b", "file://x", "a\nb"] {
         assert!(Location::parse(text).is_err(), "{text}");
     }
 }

@@ -10,7 +10,7 @@ use crate::format::layout::{self, Id};
 use crate::format::pack::{Extent, Frame, Index, ZONE_BLOCKS, count_blocks, head_len};
 use crate::format::records::{Cleanup, Manifest, Pending, Record, Replacement, Run};
 use crate::format::{Malformed, config};
-use crate::ops::plan::{Group, Usage, groups, merge_from};
+use crate::ops::plan::{Group, Usage, budgeted_merge_from, groups, merge_from, worth_reading};
 use crate::run::claims::Claims;
 use crate::run::ranges::RangeSet;
 use crate::store::backend::Listed;
@@ -179,6 +179,21 @@ fn a_large_base_is_rewritten_only_for_much_garbage() {
     assert_eq!(plan(&[(1000, 50), (500, 500), (500, 0)]), Some(1));
     assert_eq!(plan(&[(90, 1), (1, 0)]), Some(0));
     assert_eq!(plan(&[(1000, 0), (9, 0), (9, 0), (9, 0), (9, 0), (9, 0)]), Some(1));
+}
+
+#[test]
+fn a_budgeted_merge_frees_twice_its_size_or_joins_many_small_runs() {
+    let plan = |runs: &[(u64, u64)]| {
+        budgeted_merge_from(&Vec::from_iter(runs.iter().map(|&(bytes, dead)| Usage { bytes, dead })))
+    };
+    assert_eq!(plan(&[(90, 1), (1, 0)]), None);
+    assert_eq!(plan(&[(1000, 900), (900, 0)]), None);
+    assert_eq!(plan(&[(1000, 50), (50, 49), (50, 49), (40, 0)]), Some(1));
+    assert_eq!([64, 65].map(|small| plan(&[vec![(1000, 0)], vec![(9, 0); small]].concat())), [None, Some(1)]);
+
+    let runs = Vec::from_iter([1000, 9, 9].map(|bytes| Run { bytes, ..Run::empty(Id::random()) }));
+    let tail = Group { runs: runs[1..].to_vec(), first: false };
+    assert_eq!(worth_reading(&Group { runs, first: true }), Some(tail));
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! An S3 server on loopback, with the quirks of real ones. It checks no signature.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
@@ -10,6 +10,7 @@ use http::{Method, Request, Response};
 use http_body_util::{BodyExt as _, Full};
 use hyper::body::Incoming;
 use hyper_util::rt::TokioIo;
+use jiff::Timestamp;
 use md5::{Digest as _, Md5};
 use tokio::net::TcpListener;
 use tokio::task::JoinSet;
@@ -27,6 +28,8 @@ pub(super) enum Quirk {
     HangsOnce,
     /// Serves only requests for `bucket.s3.invalid`, as a proxy would see them.
     VirtualHost,
+    /// Speaks the XML API of Google Cloud Storage: keys are escaped, and pages have 100 keys and a token.
+    Google,
     /// Every request has no effect, and gets this status and body.
     Responds(u16, &'static str),
 }
@@ -35,6 +38,7 @@ pub(super) enum Quirk {
 pub(super) struct State {
     pub(super) quirks: Vec<Quirk>,
     pub(super) objects: BTreeMap<String, Bytes>,
+    modified: BTreeMap<String, Timestamp>,
     /// The status and body for paths outside the bucket.
     pub(super) pages: BTreeMap<String, (u16, String)>,
     /// Recorded only if there are pages.
@@ -98,7 +102,7 @@ impl State {
             return Response::builder().status(status).body(body.into()).ok();
         }
         let quirks = self.quirks.clone();
-        let (has, header) = (|quirk| quirks.contains(&quirk), |name| request.headers().get(name));
+        let has = |quirk| quirks.contains(&quirk);
         let key = match has(Quirk::VirtualHost) {
             true => Some(request.uri().path()).filter(|_| request.uri().host() == Some("bucket.s3.invalid")),
             false => request.uri().path().strip_prefix("/bucket"),
@@ -107,6 +111,63 @@ impl State {
         if let [Quirk::Responds(status, body)] = quirks[..] {
             return Response::builder().status(status).body(body.into()).ok();
         }
+        if has(Quirk::Google) {
+            return self.respond_as_google(request, &percent_encoding::percent_decode_str(key).decode_utf8_lossy());
+        }
+        self.respond_as_s3(request, key)
+    }
+
+    fn respond_as_google(&mut self, request: &Request<Bytes>, key: &str) -> Option<Response<Bytes>> {
+        let header = |name: &str| request.headers().get(name)?.to_str().ok();
+        let size = self.objects.get(key).map(Bytes::len);
+        let first = header("range").and_then(|range| range.strip_prefix("bytes=")?.split_once('-')?.0.parse().ok());
+        let mut response = match request.method().clone() {
+            _ if header("authorization").is_none_or(|token| !token.starts_with("Bearer ")) => {
+                error(403, "AccessDenied")
+            }
+            Method::PUT if size.is_some() && header("x-goog-if-generation-match") == Some("0") => {
+                error(412, "PreconditionFailed")
+            }
+            Method::PUT => {
+                self.modified.insert(key.to_owned(), Timestamp::now());
+                self.respond_as_s3(request, key)
+            }
+            Method::GET if key.is_empty() => Some(Response::new(self.list_as_google(request.uri().query()?).into())),
+            _ if size.is_none() => error(404, "NoSuchKey"),
+            _ if first >= size => error(416, "InvalidRange"),
+            _ => self.respond_as_s3(request, key),
+        }?;
+        response.headers_mut().insert("etag", "\"tag\"".parse().ok()?);
+        response.headers_mut().insert("last-modified", "Thu, 01 Jan 2026 00:00:00 GMT".parse().ok()?);
+        Some(response)
+    }
+
+    fn list_as_google(&self, query: &str) -> String {
+        let query: BTreeMap<_, _> = form_urlencoded::parse(query.as_bytes()).collect();
+        let (prefix, after) = (&*query["prefix"], query.get("continuation-token").map_or("", |token| token));
+        let mut objects = self.objects.iter().filter(|(key, _)| key.starts_with(prefix) && key.as_str() > after);
+        let page = Vec::from_iter(objects.by_ref().take(100));
+        let describe = |(key, bytes): &(&String, &Bytes)| match key[prefix.len()..].split_once('/') {
+            Some((folder, _)) if query.contains_key("delimiter") => {
+                format!("<CommonPrefixes><Prefix>{prefix}{folder}/</Prefix></CommonPrefixes>")
+            }
+            _ => {
+                let fields =
+                    format!("<Size>{}</Size><LastModified>{}</LastModified>", bytes.len(), self.modified[*key]);
+                format!("<Contents><Key>{key}</Key>{fields}</Contents>")
+            }
+        };
+        let entries: String = BTreeSet::from_iter(page.iter().map(describe)).into_iter().collect();
+        let token = objects
+            .next()
+            .and(page.last())
+            .map(|(key, _)| format!("<NextContinuationToken>{key}</NextContinuationToken>"));
+        format!("<ListBucketResult>{entries}{}</ListBucketResult>", token.unwrap_or_default())
+    }
+
+    fn respond_as_s3(&mut self, request: &Request<Bytes>, key: &str) -> Option<Response<Bytes>> {
+        let quirks = self.quirks.clone();
+        let (has, header) = (|quirk| quirks.contains(&quirk), |name| request.headers().get(name));
         let md5 = data_encoding::BASE64.encode(&Md5::digest(request.body()));
         let response = Response::builder();
         match (request.method().clone(), self.objects.get(key).cloned()) {

@@ -2,10 +2,10 @@
 
 use ballast_input::text::trim;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
-use reqwest::Url;
 
 use crate::error::{Error, Result};
 use crate::settings::{Addressing, Settings, is_word};
+use crate::store::transport::parse_endpoint;
 
 /// Signatures encode everything but the unreserved characters of RFC 3986.
 const QUERY: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
@@ -58,22 +58,4 @@ impl Address {
         let pairs = query.iter().map(|(name, value)| format!("{name}={}", utf8_percent_encode(value, QUERY)));
         format!("{}?{}", self.bucket_url, pairs.collect::<Vec<_>>().join("&"))
     }
-}
-
-fn parse_endpoint(text: &str) -> Result<Url> {
-    let usable = |url: &Url| {
-        let ascii =
-            |text: &str, extra: &[u8]| text.bytes().all(|byte| byte.is_ascii_alphanumeric() || extra.contains(&byte));
-        url.host_str().is_some_and(|host| ascii(host, b"._-[]:"))
-            && ascii(url.path(), b"._-/")
-            && matches!(url.scheme(), "https" | "http")
-            && url.username().is_empty()
-            && url.password().is_none()
-            && url.query().is_none()
-            && url.fragment().is_none()
-    };
-    let explicit = text.len() <= 1024 && text.contains("://");
-    Url::parse(text).ok().filter(|url| explicit && usable(url)).ok_or_else(|| {
-        Error::Invalid("invalid S3 endpoint: expected https://HOST[:PORT] or http://HOST[:PORT]".to_owned())
-    })
 }

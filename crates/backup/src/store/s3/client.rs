@@ -1,7 +1,6 @@
 //! Signed HTTP requests that time out when they stop making progress, however long they take.
 
 use std::convert::Infallible;
-use std::error::Error as _;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -17,19 +16,18 @@ use reqwest::{Body, Response};
 use ring::digest::{Context, Digest, SHA256};
 use tokio::time::timeout;
 
+use super::documents;
 use super::keys::Keys;
-use super::transport::{self, describe};
-use super::{documents, tls};
 use crate::error::Result;
 use crate::settings::Settings;
 use crate::store::backend::{Cause, Failure, Payload};
+use crate::store::transport::{self, LOWEST_BYTES_PER_SECOND};
 
 /// The progress of an upload is seen in pieces of this size.
 const PIECE: usize = 256 << 10;
 /// Socket buffers and proxies hide the progress of this much of an upload, so the response may take as
 /// long as sending it at the lowest rate.
 const HIDDEN_BYTES: u64 = 8 << 20;
-const LOWEST_BYTES_PER_SECOND: u64 = 32 << 10;
 pub(super) const MAX_ERROR_DOCUMENT: usize = 64 << 10;
 
 pub(super) struct Request {
@@ -76,7 +74,7 @@ impl Client {
         let response = loop {
             let limit = self.stall_timeout + Duration::from_secs(seen.min(HIDDEN_BYTES) / LOWEST_BYTES_PER_SECOND);
             match timeout(limit, &mut response).await {
-                Ok(response) => break response.map_err(transport_failure)?,
+                Ok(response) => break response.map_err(transport::failure)?,
                 Err(_) if sent.load(Ordering::Relaxed) > seen => seen = sent.load(Ordering::Relaxed),
                 Err(_) => return Err(Cause::Unavailable.because(format!("no progress in {limit:?}"))),
             }
@@ -109,7 +107,7 @@ impl Client {
         loop {
             let stalled = |_| Cause::Unavailable.because(format!("no progress in {:?}", self.stall_timeout));
             let chunk = timeout(self.stall_timeout, response.chunk()).await.map_err(stalled)?;
-            let Some(chunk) = chunk.map_err(transport_failure)? else { break };
+            let Some(chunk) = chunk.map_err(transport::failure)? else { break };
             let skipped = skip.min(chunk.len() as u64);
             skip -= skipped;
             let (rest, wanted) = (&chunk[skipped as usize..], len - bytes.len());
@@ -151,13 +149,4 @@ fn counted(payload: Payload, sent: Arc<AtomicU64>) -> Body {
         sent.fetch_add(piece.len() as u64, Ordering::Relaxed);
         Ok::<_, Infallible>(piece)
     })))
-}
-
-fn transport_failure(error: reqwest::Error) -> Failure {
-    let cause = match error.is_connect() {
-        true if error.source().is_some_and(tls::is_refusal) => Cause::Other,
-        true => Cause::Unreachable,
-        false => Cause::Unavailable,
-    };
-    cause.because(describe(&error))
 }

@@ -137,26 +137,27 @@ pub(crate) fn check_acknowledgement(status: StatusCode, body: &[u8]) -> Result<(
 }
 
 fn foreign(status: StatusCode) -> Failure {
-    Cause::Other.because(format!("HTTP {status} is not a response of an S3 server; check the endpoint and the proxy"))
+    Cause::Other
+        .because(format!("HTTP {status} is not a response of an object store; check the endpoint and the proxy"))
 }
 
-/// Classifies an error response.
+/// Classifies an error response. Google Cloud Storage and Azure send the same kind of document as S3.
 pub(crate) fn failure(status: StatusCode, document: &[u8]) -> Failure {
     let ErrorDocument { code, message } = quick_xml::de::from_reader(document).unwrap_or_default();
     let cause = match (status.as_u16(), code.as_str()) {
-        (_, "NoSuchBucket") => Cause::NoBucket,
+        (_, "NoSuchBucket" | "ContainerNotFound") => Cause::NoBucket,
         (507, _) | (_, "QuotaExceeded" | "XMinioStorageFull" | "XMinioAdminBucketQuotaExceeded") => Cause::Full,
         // The request was damaged or delayed on its way.
         (_, "RequestTimeout" | "IncompleteBody" | "BadDigest" | "XAmzContentSHA256Mismatch") => Cause::Unavailable,
-        (404, "NoSuchKey" | "NoSuchObject" | "NotFound") => Cause::Missing,
+        (404, "NoSuchKey" | "NoSuchObject" | "NotFound" | "BlobNotFound") => Cause::Missing,
         // A proxy without a route sends this for objects that exist.
         (404, "") => return foreign(status),
         (401 | 403, _) | (200..300, "AccessDenied") => Cause::Denied,
-        (304 | 412, _) => Cause::Exists,
+        (304 | 412, _) | (409, "BlobAlreadyExists") => Cause::Exists,
         (416, _) => Cause::OutOfRange,
         (400 | 405 | 501, _) => Cause::BadRequest,
         // MinIO's `SlowDownRead` is no throttling: it reports an object that it cannot reconstruct.
-        (429, _) | (_, "SlowDown") => Cause::Throttled,
+        (429, _) | (_, "SlowDown" | "ServerBusy") => Cause::Throttled,
         (200..300 | 408 | 409 | 500.., _) => Cause::Unavailable,
         _ => Cause::Other,
     };

@@ -16,11 +16,11 @@ use serde::Deserialize;
 use tokio::sync::Mutex;
 use tokio::time::timeout;
 
-use super::transport::{self, describe};
 use crate::error::{Error, Result};
-use crate::role::Issuer;
+use crate::role::{Identity, Issuer};
 use crate::settings::Settings;
 use crate::store::backend::{Cause, Failure};
+use crate::store::transport::{self, describe};
 
 /// Requests wait for a renewal, so this is well below the expiry of a repository's lock.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(10);
@@ -98,7 +98,7 @@ impl Keys {
             return checked(&keys.access_key_id, &keys.secret_access_key, keys.session_token.as_deref())
                 .map(Self::Fixed);
         };
-        let issuer = role.0.clone();
+        let Identity::Aws(issuer) = role.0.clone() else { return Err(Error::NoCredentials) };
         let url = match &issuer {
             Issuer::WebIdentity { endpoint: None, .. } => Url::parse(&format!("https://sts.{region}.amazonaws.com")),
             Issuer::WebIdentity { endpoint: Some(url), .. }

@@ -4,8 +4,6 @@ mod address;
 mod client;
 pub(crate) mod documents;
 pub(crate) mod keys;
-mod tls;
-mod transport;
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
