@@ -1,12 +1,14 @@
 #!/usr/bin/env bash
 # Measures a standby volume, with two local instances and a directory as the repository.
 #
-#   benches/standby.sh [promote] [midstep] [lag] [iops]     all by default
+#   benches/standby.sh [promote] [midstep] [lag] [iops] [idle] [light]     the first four by default
 #
 #   promote   the time from `standby promote` to the first read, at two sizes and with one replica
 #   midstep   the same, after the follower was killed in the middle of a step
 #   lag       the age of the standby's instant under RATE writes per second
 #   iops      the source's 4 KiB random writes with and without shipping; no follower runs
+#   idle      the requests and bytes of both sites for an idle volume, with MinIO as the repository
+#   light     the same, with one random 4 KiB write per second
 #
 #   SMALL_MIB, LARGE_MIB  the promoted volumes, which are full (100, 10240); it needs almost four times the larger
 #   PROMOTIONS            rounds of promote and midstep, each with a whole download (1)
@@ -17,6 +19,8 @@
 #   RATE, LAG_SECONDS     the load and the duration of lag (1000, 40)
 #   ROUNDS, RUN_SECONDS   rounds of iops, and the duration of each run (3, 15)
 #   DEPTH                 the queue depth of iops (32)
+#   COST_MIB              the full volume of idle and light (48)
+#   COST_SECONDS          their duration, after ten minutes for the first uploads (3600)
 #   BALLAST_BIN           the binary (a release build)
 #   WORK                  where the pools go ($TMPDIR or /tmp)
 set -euo pipefail
@@ -27,6 +31,7 @@ export LC_ALL=C
 readonly SMALL_MIB=${SMALL_MIB:-100} LARGE_MIB=${LARGE_MIB:-10240} PROMOTIONS=${PROMOTIONS:-1}
 readonly SIZE_MIB=${SIZE_MIB:-512} REPLICAS=${REPLICAS:-3} WINDOW=${WINDOW:-off} RATE=${RATE:-1000}
 readonly LAG_SECONDS=${LAG_SECONDS:-40} ROUNDS=${ROUNDS:-3} RUN_SECONDS=${RUN_SECONDS:-15} DEPTH=${DEPTH:-32}
+readonly COST_MIB=${COST_MIB:-48} COST_SECONDS=${COST_SECONDS:-3600}
 readonly TOOLS=$PWD/target/tools/bench STEP_MIB=96
 # A loopback address of this process's own.
 readonly ADDRESS=127.$((($$ >> 16 & 63) + 1)).$(($$ >> 8 & 255)).$(($$ & 255))
@@ -195,16 +200,55 @@ measure_iops() {
   remove source
 }
 
+# ---- requests and bytes ----
+
+start_bucket() {
+  export AWS_ACCESS_KEY_ID=benchmark AWS_SECRET_ACCESS_KEY=benchmark AWS_ENDPOINT_URL=http://$ADDRESS:9000
+  export BALLAST_BACKUP_REPOSITORY=s3://bucket
+  mkdir -p "$dir/store/bucket"
+  spawn minio env HOME="$dir" MINIO_ROOT_USER=benchmark MINIO_ROOT_PASSWORD=benchmark MINIO_UPDATE=off MINIO_BROWSER=off \
+    MINIO_CI_CD=on "$(PATH=$PWD/target/tools:$PATH command -v minio)" server --quiet --address "$ADDRESS:9000" "$dir/store"
+}
+
+traffic() {
+  at source backup status --output json | jq -ce '.[0].uploads[0].traffic'
+  at standby standby status --json | jq -ce '.[0].traffic'
+}
+
+measure_cost() { # writes per second
+  start_bucket
+  start_source 1 1024 "$COST_MIB"
+  start standby 1 1024
+  spawn ship "$ballast" backup ship disk --data-dir "$dir/source"
+  await ship has_backup
+  follow 1
+  (($1 == 0)) || spawn writes "$TOOLS/iobench" --url "$(url source)" --rw randwrite --depth 1 --rate "$1" \
+    --seconds $((COST_SECONDS + 660)) --unique --span "${COST_MIB}M"
+  sleep 600
+  traffic >"$dir/traffic"
+  sleep "$COST_SECONDS"
+  traffic >>"$dir/traffic"
+  echo "$1 writes per second change $(($1 * 4096 * 3600)) bytes an hour"
+  jq -rs --argjson seconds "$COST_SECONDS" '(0, 1) as $site | .[$site] as $before | .[$site + 2] |
+    with_entries(.value = ((.value - $before[.key]) * 3600 / $seconds | round)) |
+    "\(["source", "standby"][$site]), per hour: \(.)"' "$dir/traffic"
+  stop TERM
+  rm -rf "$dir"/{source,standby,store}
+  unset AWS_ENDPOINT_URL
+}
+measure_idle() { measure_cost 0; }
+measure_light() { measure_cost 1; }
+
 [ $# -gt 0 ] || set -- promote midstep lag iops
 promotions=() others=()
 for part; do
   case $part in
     promote | midstep) promotions+=("$part") ;;
-    lag | iops) others+=("$part") ;;
+    lag | iops | idle | light) others+=("$part") ;;
     *) usage_error "unknown part: $part" ;;
   esac
 done
-for name in SMALL_MIB LARGE_MIB PROMOTIONS SIZE_MIB REPLICAS RATE LAG_SECONDS ROUNDS RUN_SECONDS DEPTH; do
+for name in SMALL_MIB LARGE_MIB PROMOTIONS SIZE_MIB REPLICAS RATE LAG_SECONDS ROUNDS RUN_SECONDS DEPTH COST_MIB COST_SECONDS; do
   [[ ${!name} =~ ^[1-9][0-9]*$ ]] || usage_error "$name must be a positive number"
 done
 ((SMALL_MIB >= STEP_MIB && LARGE_MIB >= STEP_MIB)) || usage_error "SMALL_MIB and LARGE_MIB must be at least $STEP_MIB"

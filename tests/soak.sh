@@ -1,8 +1,9 @@
 #!/usr/bin/env bash
-# The long runs, in seven parts:
+# The long runs, in eight parts:
 #   fresh          2,000 simulator seeds from a random start, 400 more with a rewind window, and 400 of lost copies
 #   simulation     all simulator tests, with seeds 0 to 9,999 in each of those three kinds, and the whole damage matrix
 #   seeds          the model, crash, corruption and fuzz tests with many more cases than tests/run.sh uses
+#   standby        2,000 seeds of the model of backups and standbys, from a random start
 #   file_systems   ext4 and xfs on volumes whose target and pools are killed, for half an hour
 #   database       the same with MariaDB
 #   campaign       two hours of user commands on faulty disks
@@ -26,7 +27,7 @@ if [ "${1:-}" = --build ]; then no_run=(--no-run); shift; fi
 
 simulate() { cargo test --profile soak -p ballast-sim "${no_run[@]}" "$@"; } # [filter]
 
-[ $# -gt 0 ] || set -- fresh simulation seeds file_systems database campaign undo
+[ $# -gt 0 ] || set -- fresh simulation seeds standby file_systems database campaign undo
 for name in "$@"; do
   if [ "$name" = fresh ]; then
     first=${SIM_FIRST:-$((1000000 + SRANDOM % 1000000000))}
@@ -41,6 +42,14 @@ for name in "$@"; do
     # The compliance tests have no seeds, and read the manual.
     cargo nextest run --cargo-profile soak -p ballast-pool -p ballast-replica -p ballast-client -p ballast-target \
       --filterset 'not test(/::compliance::/)' --test-threads num-cpus --success-output immediate "${no_run[@]}"
+  elif [ "$name" = standby ]; then
+    program=$(cargo test -p ballast-standby --test all --no-run --message-format json | jq -r 'select(.target.name == "all").executable')
+    [ ${#no_run[@]} = 0 ] || continue
+    first=${STANDBY_FIRST:-$((1000000 + SRANDOM % 1000000000))}
+    echo "STANDBY_FIRST=$first"
+    # A seed mostly waits, and its pools end only with its process.
+    seq "$first" 5 $((first + ${STANDBY_SEEDS:-2000} - 1)) |
+      xargs -P $((4 * $(nproc))) -I{} env STANDBY_FIRST={} STANDBY_SEEDS=5 "$program" --quiet --exact accidents::every_rule_survives_accidents
   else
     cargo build --release -p ballast
     # A filter that matches nothing would pass.

@@ -107,7 +107,7 @@ def soaks() -> Iterator[Step]:
         ("kills", 30, "tests/kill-test.sh"),
     ):
         yield Step(f"soak-{name}", minutes + 240, command, ignores=KUBERNETES, soak_minutes=minutes)
-    for name, part in (("fresh-seeds", "fresh"), ("soak-simulation", "simulation"), ("soak-seeds", "seeds")):
+    for name, part in (("fresh-seeds", "fresh"), ("soak-simulation", "simulation"), ("soak-seeds", "seeds"), ("soak-standby", "standby")):
         build = f"tests/soak.sh --build {part}"
         yield Step(name, 360, f"tests/soak.sh {part}", ignores=KUBERNETES, tools="--for system", build=build)
 

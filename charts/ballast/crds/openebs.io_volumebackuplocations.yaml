@@ -44,7 +44,7 @@ spec:
                 nullable: true
                 type: string
               endpoint:
-                description: URL of the S3 server. The default is Amazon S3.
+                description: URL of the server. The default is that of AWS, Google or Azure.
                 nullable: true
                 type: string
               job:
@@ -276,9 +276,11 @@ spec:
                   type: object
                 type: array
               url:
-                description: "`s3://BUCKET[/PREFIX]`, or `pvc://CLAIM[/DIRECTORY]` for a PVC in Ballast's namespace. Either must exist."
+                description: |-
+                  `s3://BUCKET[/PREFIX]`, the same with `gs://` or `az://`, or `pvc://CLAIM[/DIRECTORY]` for a PVC in Ballast's
+                  namespace. The bucket or PVC must exist.
                 maxLength: 1024
-                pattern: ^(s3|pvc)://
+                pattern: ^(s3|gs|az|pvc)://
                 type: string
             required:
             - namespaces

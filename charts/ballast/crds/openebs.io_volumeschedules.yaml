@@ -58,6 +58,15 @@ spec:
                 description: "With `backup`: also uploads the PVCs' changes every few seconds, for a VolumeStandby."
                 nullable: true
                 properties:
+                  historySeconds:
+                    description: >-
+                      How far back a standby can be rewound, 60 to 604800. The default is the longest
+                      rewind window, or else 900.
+                    format: int32
+                    maximum: 604800.0
+                    minimum: 60.0
+                    nullable: true
+                    type: integer
                   intervalSeconds:
                     description: The time between uploads, 1 to 300. The default is 5.
                     format: int32
@@ -65,6 +74,13 @@ spec:
                     minimum: 1.0
                     nullable: true
                     type: integer
+                  switchover:
+                    description: >-
+                      Any text, such as a date. Once no pod uses the PVCs, their state is uploaded
+                      and marked as final.
+                    maxLength: 253
+                    nullable: true
+                    type: string
                 type: object
               fullSchedule:
                 description: >-
@@ -185,6 +201,75 @@ spec:
                     default: ""
                     description: Why uploads are not advancing.
                     type: string
+                  switchover:
+                    description: >-
+                      The value of `spec.continuous.switchover`, while the location has the final
+                      state of all PVCs.
+                    nullable: true
+                    type: string
+                  uploads:
+                    description: >-
+                      One for the group, or else for each PVC. Other PVCs are not uploaded
+                      continuously.
+                    items:
+                      description: The continuous backup of a group or of one PVC.
+                      properties:
+                        claims:
+                          default: []
+                          description: The names of its PVCs.
+                          items:
+                            type: string
+                          type: array
+                        snapshotBytes:
+                          default: 0
+                          description: >-
+                            The space in one replica of each volume that only snapshots hold. It grows
+                            while uploads fail.
+                          format: int64
+                          type: integer
+                        traffic:
+                          default:
+                            deletes: 0
+                            downloadedBytes: 0
+                            gets: 0
+                            lists: 0
+                            puts: 0
+                            uploadedBytes: 0
+                          description: Its use of the location.
+                          properties:
+                            deletes:
+                              default: 0
+                              description: Requests that delete an object.
+                              format: int64
+                              type: integer
+                            downloadedBytes:
+                              default: 0
+                              description: The bytes that were read of objects.
+                              format: int64
+                              type: integer
+                            gets:
+                              default: 0
+                              description: Requests that read an object.
+                              format: int64
+                              type: integer
+                            lists:
+                              default: 0
+                              description: Requests for a page of a listing.
+                              format: int64
+                              type: integer
+                            puts:
+                              default: 0
+                              description: Requests that write an object.
+                              format: int64
+                              type: integer
+                            uploadedBytes:
+                              default: 0
+                              description: The bytes of the objects that were written.
+                              format: int64
+                              type: integer
+                          type: object
+                      type: object
+                    type: array
                 type: object
               lastScheduleTime:
                 description: The scheduled time of the last run, RFC 3339.

@@ -54,6 +54,14 @@ spec:
                       maxLength: 253
                       pattern: ^[a-z0-9]([-.a-z0-9]*[a-z0-9])?$
                       type: string
+                    seedClaim:
+                      description: |-
+                        To fail back: the PVC in this namespace from which the source was switched over. It is copied and not changed,
+                        so that only the later changes are downloaded.
+                      maxLength: 253
+                      nullable: true
+                      pattern: ^[a-z0-9]([-.a-z0-9]*[a-z0-9])?$
+                      type: string
                     sourceClaim:
                       description: The PVC that was backed up. The default is `name`.
                       maxLength: 253
@@ -185,6 +193,11 @@ spec:
                   Absent for scheduled backups.
                 nullable: true
                 type: string
+              final:
+                description: >-
+                  The PVCs have the source's last write, because it was switched over while no
+                  pod used it.
+                type: boolean
               instant:
                 description: >-
                   The instant that the PVCs show, by the source's clock, RFC 3339 with
@@ -230,6 +243,41 @@ spec:
                   A CamelCase identifier of what keeps the standby from advancing; empty if
                   nothing does.
                 type: string
+              traffic:
+                description: The follower's use of the location.
+                nullable: true
+                properties:
+                  deletes:
+                    default: 0
+                    description: Requests that delete an object.
+                    format: int64
+                    type: integer
+                  downloadedBytes:
+                    default: 0
+                    description: The bytes that were read of objects.
+                    format: int64
+                    type: integer
+                  gets:
+                    default: 0
+                    description: Requests that read an object.
+                    format: int64
+                    type: integer
+                  lists:
+                    default: 0
+                    description: Requests for a page of a listing.
+                    format: int64
+                    type: integer
+                  puts:
+                    default: 0
+                    description: Requests that write an object.
+                    format: int64
+                    type: integer
+                  uploadedBytes:
+                    default: 0
+                    description: The bytes of the objects that were written.
+                    format: int64
+                    type: integer
+                type: object
             type: object
         required:
         - spec

@@ -7,6 +7,9 @@ pub const STATE_MARKER: &[u8] = b"\xa7RESTORE1STANDBY1";
 pub const STANDBY_PREFIX: &str = "standby/";
 /// Starts the names of the snapshots that a continuous backup takes.
 pub const SHIPPING_PREFIX: &str = "shipping/";
+/// Starts the name of the snapshot that a planned promotion leaves, until the volume is shipped.
+#[doc(hidden)]
+pub const PROMOTED_PREFIX: &str = "shipping/promoted/";
 /// The most snapshots with those prefixes in one volume.
 pub const MAX_SNAPSHOTS: usize = 64;
 /// The most points in one `StandbyView`.

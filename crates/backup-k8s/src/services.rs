@@ -13,6 +13,7 @@ use std::time::Duration;
 use ballast_api::control::{PoolReport, PoolStatus, SnapshotRequest};
 use ballast_api::k8s::backup::VolumeBackupLocationSpec;
 use ballast_api::k8s::backup::extended;
+use ballast_backup::internal::{AZURE_ACCOUNT, AZURE_KEY, GOOGLE_KEY};
 use ballast_backup::{BackupName, CloudRole, Credentials, Error, Location, Repository, Settings};
 use ballast_input::{KeyError, Keys, Warnings};
 use ballast_rpc::control::{self, CHANGE_TIMEOUT};
@@ -30,6 +31,8 @@ const BUCKET_TIMEOUT: Duration = Duration::from_secs(60);
 /// Well within the timeout, so that the status shows the server's own error.
 const BUCKET_RETRIES: Duration = Duration::from_secs(20);
 
+const BUCKET_SCHEMES: [&str; 3] = ["s3://", "gs://", "az://"];
+
 const ACCESS_KEY: &str = "AWS_ACCESS_KEY_ID";
 const SECRET_KEY: &str = "AWS_SECRET_ACCESS_KEY";
 const SESSION_TOKEN: &str = "AWS_SESSION_TOKEN";
@@ -37,9 +40,10 @@ const PASSPHRASE: &str = "passphrase";
 const CA: &str = "ca.crt";
 
 /// The keys of a location's Secret.
-const SECRET_KEYS: Keys = Keys::new("key", &[ACCESS_KEY, SECRET_KEY, SESSION_TOKEN, PASSPHRASE, CA])
-    .safety(&[PASSPHRASE, "password", "encrypt"])
-    .foreign(&["restic", "kopia", "borg"]);
+const SECRET_KEYS: Keys =
+    Keys::new("key", &[ACCESS_KEY, SECRET_KEY, SESSION_TOKEN, GOOGLE_KEY, AZURE_ACCOUNT, AZURE_KEY, PASSPHRASE, CA])
+        .safety(&[PASSPHRASE, "password", "encrypt"])
+        .foreign(&["restic", "kopia", "borg"]);
 
 /// A failed call. The text contains no credentials.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -148,17 +152,29 @@ impl Bucket {
         self.warnings.as_ref().map_err(|error| Error::Invalid(format!("the location's Secret: {error}")))?;
         let mut settings = Settings::new(match ClaimUrl::parse(&self.address.url)? {
             Some(url) => url.location()?,
-            None if self.address.url.starts_with("s3://") => Location::parse(&self.address.url)?,
-            None => return Err(Error::Invalid(String::from("the location's URL must start with s3:// or pvc://"))),
+            None if BUCKET_SCHEMES.iter().any(|scheme| self.address.url.starts_with(scheme)) => {
+                Location::parse(&self.address.url)?
+            }
+            None => {
+                return Err(Error::Invalid(String::from(
+                    "the location's URL must start with s3://, gs://, az:// or pvc://",
+                )));
+            }
         });
         settings.endpoint.clone_from(&self.address.endpoint);
         settings.region.clone_from(&self.address.region);
         settings.addressing = self.address.addressing.as_deref().map(str::parse).transpose()?.unwrap_or_default();
         settings.proxy.clone_from(&self.address.proxy);
         settings.retry_for = Some(BUCKET_RETRIES);
-        if self.address.role {
+        // Keys come only from the Secret, so that no location gets those of the operator's own environment.
+        let given = |name: &str| match self.text(name) {
+            Ok(Some(value)) => Some(value.to_owned()),
+            _ => variable(name).filter(|_| self.address.role),
+        };
+        let is_set = settings.set_cloud_access(self.address.role, given)?;
+        if !is_set && self.address.role {
             settings.role = Some(CloudRole::from_variables(variable)?);
-        } else if !settings.location.is_directory() {
+        } else if !is_set && !settings.location.is_directory() {
             settings.credentials = Some(Credentials {
                 access_key_id: required(ACCESS_KEY)?,
                 secret_access_key: required(SECRET_KEY)?,
@@ -172,7 +188,8 @@ impl Bucket {
 
     /// S3 servers quote the access key in some errors, and users can read these in a status.
     pub(crate) fn redact(&self, error: &impl ToString) -> String {
-        let secrets = [SECRET_KEY, SESSION_TOKEN, ACCESS_KEY].into_iter().filter_map(|key| self.text(key).ok()?);
+        let secrets =
+            [SECRET_KEY, SESSION_TOKEN, ACCESS_KEY, AZURE_KEY].into_iter().filter_map(|key| self.text(key).ok()?);
         secrets.fold(error.to_string(), |text, secret| text.replace(secret, "[redacted]"))
     }
 
@@ -336,6 +353,19 @@ mod tests {
         keyless.address.url = String::from("pvc://nfs/a");
         let settings = keyless.settings_with(variable).unwrap();
         assert!(settings.location.is_directory() && settings.passphrase.is_some());
+    }
+
+    #[test]
+    fn google_and_azure_take_keys_only_from_the_secret() {
+        for (url, keys) in [("gs://b", [GOOGLE_KEY; 2]), ("az://c", [AZURE_ACCOUNT, AZURE_KEY])] {
+            let [mut with, mut without] = [bucket(&keys.map(|key| (key, "own"))), bucket(&[])];
+            (with.address.url, without.address.url) = (url.into(), url.into());
+            let environment = |_: &str| Some(String::from("other"));
+            assert_eq!(with.settings_with(environment).unwrap().credentials.unwrap().secret_access_key, "own");
+            assert!(without.settings_with(environment).unwrap_err().to_string().contains(keys[1]));
+            without.address.role = true;
+            assert!(without.settings_with(environment).unwrap().role.is_some());
+        }
     }
 
     #[test]

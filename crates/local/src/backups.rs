@@ -5,6 +5,7 @@
 //! DIR/backups/NAME.lock      held while a command backs up, restores or reverts the volume NAME
 //! DIR/backups/NAME.TASK.lock held during a search, shipping, following, a drill or a promotion
 //! DIR/backups/UUID.followed  the repository options of a standby volume's last follower
+//! DIR/backups/UUID.TAG.shipped the last report of the volume's shipper to one repository
 //! DIR/restores/UUID          exists while the volume's restore is incomplete; holds the backup's name, or `standby:`
 //! ```
 //! The restore markers are not in the registry, because losing that must not expose a partial volume.
@@ -122,6 +123,27 @@ pub fn set_followed(dir: &DataDir, volume: VolumeId, options: Option<&[u8]>) -> 
 #[doc(hidden)]
 pub fn followed(dir: &DataDir, volume: VolumeId) -> io::Result<Vec<u8>> {
     fs::read(followed_file(dir, volume))
+}
+
+/// Stores the last report of a volume's shipper, for display. It is not flushed.
+#[doc(hidden)]
+pub fn set_shipped(dir: &DataDir, volume: VolumeId, repository_tag: &str, report: &[u8]) -> io::Result<()> {
+    let path = backups(dir).join(format!("{volume}.{repository_tag}.shipped"));
+    let new = path.with_extension("new");
+    open_or_create(&new, OpenOptions::new().write(true).truncate(true))?.write_all(report)?;
+    fs::rename(new, path)
+}
+
+/// The files of [`set_shipped`], each with its repository's tag.
+#[doc(hidden)]
+pub fn shipped(dir: &DataDir, volume: VolumeId) -> io::Result<Vec<(String, PathBuf)>> {
+    let entries = match fs::read_dir(backups(dir)) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
+        entries => entries?.collect::<io::Result<Vec<_>>>()?,
+    };
+    let prefix = format!("{volume}.");
+    let tag = |name: &str| Some(name.strip_prefix(&prefix)?.strip_suffix(".shipped")?.to_owned());
+    Ok(entries.iter().filter_map(|entry| Some((tag(entry.file_name().to_str()?)?, entry.path()))).collect())
 }
 
 fn change_history(dir: &DataDir, change: impl FnOnce(&mut Vec<BackupRecord>)) -> io::Result<()> {

@@ -125,6 +125,14 @@ impl Catalog {
             let rival = &rival.snapshot.volume_id;
             return Err(Error::Ambiguous { name: origin.title.clone(), volumes: [id.clone(), rival.clone()] });
         }
+        // A volume that was deleted by accident returns empty, and its schedule backs it up.
+        let is_empty = |backups: &[&BackupInfo]| {
+            backups.iter().all(|it| it.data_bytes == 0) && backups.iter().any(|it| it.base_snapshot_id.is_none())
+        };
+        if let Some(earlier) = others.last().filter(|_| is_empty(&own) && !is_empty(&others)) {
+            let volumes = [id.clone(), earlier.snapshot.volume_id.clone()];
+            return Err(Error::EmptySuccessor { name: origin.title.clone(), volumes });
+        }
         Ok(own)
     }
 

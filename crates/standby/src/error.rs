@@ -2,6 +2,7 @@
 
 use ballast_api::VolumeId;
 use ballast_api::rewind::MAX_GROUP_MEMBERS;
+use ballast_backup::volume::VolumeError;
 use ballast_backup::{BackupName, Settings};
 use ballast_backup_volume::Error as CopyError;
 use serde::{Deserialize, Serialize};
@@ -68,6 +69,13 @@ pub enum Error {
     SourceFailing(String),
     #[error("volume {volume} has {blocks} unreadable block(s); create a new standby, or repair them from a backup")]
     LostBlocks { volume: VolumeId, blocks: u64 },
+    #[error(
+        "{0} has a checkpoint that the rest of its group lacks; if this lasts, the group has changed at the source, so \
+         create a new standby"
+    )]
+    Regrouped(String),
+    #[error("{name} is now the empty volume {}, and the backups of {} have data; choose one by its id", volumes[0], volumes[1])]
+    EmptySuccessor { name: String, volumes: [String; 2] },
 }
 
 /// The kind of a [`Problem`]. Its `Debug` form is stable, and serves as a Kubernetes reason.
@@ -104,6 +112,10 @@ pub struct Problem {
 }
 
 impl Error {
+    pub(crate) fn of_volume(error: VolumeError) -> Self {
+        ballast_backup::Error::Volume(error).into()
+    }
+
     /// Classifies the error.
     pub fn cause(&self) -> Cause {
         match self {
@@ -113,9 +125,9 @@ impl Error {
             Self::PoolFull => Cause::PoolFull,
             Self::TooSmall(_) => Cause::TooSmall,
             Self::Rebuilding(_) | Self::Incomplete(_) => Cause::Paused,
-            Self::NoBackup(_) | Self::NotAGroup => Cause::NoBackup,
+            Self::NoBackup(_) | Self::NotAGroup | Self::Regrouped(_) => Cause::NoBackup,
             Self::TooEarly(_) => Cause::TooEarly,
-            Self::Ambiguous { .. } | Self::Diverged(_) => Cause::Ambiguous,
+            Self::Ambiguous { .. } | Self::EmptySuccessor { .. } | Self::Diverged(_) => Cause::Ambiguous,
             Self::SourceFailing(_) => Cause::SourceFailing,
             Self::LostBlocks { .. } => Cause::LostBlocks,
             Self::SourceReplaced(_) => Cause::SourceReplaced,

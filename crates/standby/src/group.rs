@@ -5,7 +5,7 @@ use ballast_backup_volume::Overwrite;
 use futures_util::future::try_join_all;
 
 use crate::error::{Error, Result};
-use crate::state::{HOLDS, Key, RECEIPTS, STEPS, State, retained};
+use crate::state::{HOLDS, Key, RECEIPTS, STEPS, State, WAKES, retained};
 use crate::volume::{Volume, select, snapshots, views};
 
 /// After any error, drop it and take the volumes over again.
@@ -64,7 +64,8 @@ impl Group {
         self.update(|_, state| state.steps.retain(|step| keys.contains(&step.key))).await?;
         let mut deletions = Vec::new();
         for ((volume, view), state) in self.volumes.iter().zip(&views).zip(&self.states) {
-            let unused = select(view, STEPS, |id, _| state.steps.iter().all(|step| step.snapshot != id));
+            let mut unused = select(view, STEPS, |id, _| state.steps.iter().all(|step| step.snapshot != id));
+            unused.extend(select(view, WAKES, |_, _| true));
             deletions.push(volume.prune(view, unused));
         }
         try_join_all(deletions).await.map(drop)

@@ -14,6 +14,7 @@ mod error;
 mod follow;
 mod group;
 mod promote;
+mod seed;
 mod ship;
 mod state;
 mod status;
@@ -33,6 +34,6 @@ pub use volume::Volume;
 /// For Ballast's other crates.
 #[doc(hidden)]
 pub mod internal {
-    pub use crate::follow::newer_state;
-    pub use crate::ship::{has_shipped, ship_until};
+    pub use crate::follow::{catch_up, newer_state};
+    pub use crate::ship::{Control, has_shipped, ship_until};
 }

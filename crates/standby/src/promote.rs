@@ -6,7 +6,7 @@
 //! A rollback is not fenced. Its snapshot is deleted before a target can write, so a late one finds nothing.
 
 use ballast_api::control::StandbyView;
-use ballast_api::standby::STANDBY_PREFIX;
+use ballast_api::standby::{PROMOTED_PREFIX, STANDBY_PREFIX};
 use bytes::Bytes;
 
 use crate::error::{Error, Result};
@@ -66,6 +66,7 @@ async fn finish(mut group: Group, until_ms: Option<u64>) -> Result<()> {
     let steps = group.states().iter().map(|state| Some(state.step(promotion.key)?.snapshot));
     let steps = steps.collect::<Option<Vec<_>>>().ok_or(Error::Empty)?;
     group.update(|_, state| state.promotion = Some(promotion)).await?;
+    let is_planned = group.states()[0].step(promotion.key).is_some_and(|step| step.is_final);
     for ((volume, state), snapshot) in group.volumes.iter().zip(group.states()).zip(steps) {
         if state.clean != Some(promotion.key) {
             volume.roll_back(snapshot).await?;
@@ -76,6 +77,9 @@ async fn finish(mut group: Group, until_ms: Option<u64>) -> Result<()> {
         let view = volume.view().await?;
         let receipts = select(&view, RECEIPTS, |_, _| true);
         volume.delete(select(&view, STANDBY_PREFIX, |id, _| !receipts.contains(&id))).await?;
+        if is_planned && snapshots(&view, PROMOTED_PREFIX).is_empty() {
+            volume.take(PROMOTED_PREFIX.trim_end_matches('/')).await?;
+        }
         if receipts.is_empty() {
             volume.take(&format!("{RECEIPTS}{}", promotion.instant_ms)).await?;
         }

@@ -2,7 +2,7 @@
 
 use ballast_api::standby::STATE_MARKER;
 use ballast_api::{SnapshotId, VolumeId};
-use ballast_backup::{Lineage, Position};
+use ballast_backup::{Lineage, Position, Traffic};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
@@ -11,6 +11,7 @@ use crate::error::{Error, Problem, Result};
 /// The folders of a standby's snapshots. A hold's name goes on with a step's key, and a receipt's with its instant.
 pub(crate) const STEPS: &str = "standby/step";
 pub(crate) const HOLDS: &str = "standby/hold/";
+pub(crate) const WAKES: &str = "standby/wake";
 pub(crate) const RECEIPTS: &str = "standby/promoted/";
 
 /// The most checkpoints that are kept as starting points of a rewind.
@@ -32,6 +33,9 @@ pub(crate) struct Step {
     pub(crate) position: Option<Position>,
     /// It does not count as the newest state, because a rewind or an unfinished route has made it.
     pub(crate) is_rewound: bool,
+    /// See [`ballast_backup::Segment::is_final`].
+    #[serde(default)]
+    pub(crate) is_final: bool,
 }
 
 /// An unfinished download of a whole backup.
@@ -78,6 +82,10 @@ pub(crate) struct State {
     pub(crate) earliest_ms: Option<u64>,
     pub(crate) needed_bytes: u64,
     pub(crate) problem: Option<Problem>,
+    /// The follower looks at the repository only rarely, or it has been woken and has yet to catch up.
+    pub(crate) is_idle: bool,
+    /// The follower's, since its start.
+    pub(crate) traffic: Traffic,
 }
 
 impl State {
@@ -149,6 +157,7 @@ mod tests {
             lineage: None,
             position: None,
             is_rewound,
+            is_final: false,
         };
         State { steps: steps.iter().map(step).collect(), ..State::default() }
     }

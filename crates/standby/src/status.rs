@@ -2,6 +2,7 @@
 
 use ballast_api::VolumeId;
 use ballast_api::control::StandbyView;
+use ballast_backup::Traffic;
 use ballast_backup::volume::BLOCK;
 
 use crate::error::{Error, Problem, Result};
@@ -30,6 +31,10 @@ pub struct Status {
     pub problem: Option<Problem>,
     /// The blocks of all volumes that no replica can read.
     pub lost_blocks: u64,
+    /// The newest state has every write, because the source stopped or switched over while no host used it.
+    pub is_final: bool,
+    /// The follower's, since its start.
+    pub traffic: Traffic,
 }
 
 pub(crate) fn states(volumes: &[Volume], views: &[StandbyView]) -> Result<Vec<State>> {
@@ -71,5 +76,7 @@ pub async fn status(volumes: &[Volume]) -> Result<Status> {
         needed_bytes: states.iter().zip(&views).map(needed).collect(),
         problem: first.problem.clone().or(lost.as_ref().map(Problem::from)),
         lost_blocks: views.iter().map(|view| view.lost_blocks).sum(),
+        is_final: current(&states, None).is_some_and(|step| step.is_final),
+        traffic: first.traffic,
     })
 }

@@ -32,6 +32,7 @@ type Client = StandbySnapshotsClient<Channel>;
 pub struct Volume {
     pub(crate) id: VolumeId,
     pub(crate) pools: Vec<(PoolId, Endpoint)>,
+    pub(crate) seed: Option<Box<Self>>,
     known: Arc<Mutex<Known>>,
 }
 
@@ -46,7 +47,14 @@ struct Known {
 impl Volume {
     /// Connects on first use.
     pub fn new(id: VolumeId, pools: Vec<(PoolId, Endpoint)>) -> Self {
-        Self { id, pools, known: Arc::default() }
+        Self { id, pools, seed: None, known: Arc::default() }
+    }
+
+    /// For a new standby: the volume that was its source's source before a planned switchover. If that still has the
+    /// promoted state, the follower copies it, and downloads only the later changes. The seed is not changed.
+    #[must_use]
+    pub fn with_seed(self, seed: Self) -> Self {
+        Self { seed: Some(Box::new(seed)), ..self }
     }
 
     /// The volume's id.

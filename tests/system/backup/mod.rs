@@ -24,6 +24,7 @@ pub(crate) const TESTS: &[Test] = &[
     ("an_export_shows_one_instant_and_leaves_no_snapshot", export::an_export_shows_one_instant_and_leaves_no_snapshot),
     ("a_missing_repository_is_replaced_only_on_request", unmounted::a_missing_repository_is_replaced_only_on_request),
     ("a_standby_is_promoted_without_its_repository", standby::is_promoted_without_its_repository),
+    ("a_planned_switchover_and_the_way_back_lose_nothing", standby::switches_over_and_back),
     ("a_standby_of_f3a4345_follows_and_is_promoted", standby::of_f3a4345_follows_and_is_promoted),
     ("backups_outlive_their_cluster", || with_s3(roundtrip::backups_outlive_their_cluster)),
     ("an_interrupted_backup_damages_nothing_and_resumes", interrupted::damages_nothing_and_resumes),

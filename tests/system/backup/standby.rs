@@ -2,13 +2,16 @@
 
 use std::fs;
 use std::process::Command;
+use std::thread::sleep;
+use std::time::{Duration, Instant};
 
-use anyhow::ensure;
+use anyhow::{Context as _, ensure};
 use ballast_tests::cluster::{Cluster, Options};
-use ballast_tests::process::{self, WAIT_TIMEOUT};
+use ballast_tests::process::{self, Signal, WAIT_TIMEOUT};
 use ballast_tests::runner::{Outcome, TestResult};
 use ballast_tests::standby::{Worker, now_ms, reported_ms, wait_for_backup, wait_past};
 use ballast_tests::{initiator, skip_if};
+use serde_json::Value;
 
 use super::rig::{MIB, Model, Repository, missing_initiator, volume};
 use crate::support::expect_patterns;
@@ -71,6 +74,57 @@ pub(crate) fn is_promoted_without_its_repository() -> TestResult {
     model.expect(&site, "copy-drill")?;
     blank.expect(&site, "disk")?;
     Ok(Outcome::Passed)
+}
+
+pub(crate) fn switches_over_and_back() -> TestResult {
+    skip_if!(missing_initiator());
+    let options = |name| Options { pools: 1, replicas: 1, pool_size: "256Mi", ..Options::with_volumes(name) };
+    let (mut first, mut second) =
+        (Cluster::start(options(&[("disk", "4Mi")]))?, Cluster::start(options(&[("spare", "4Mi")]))?);
+    let mut model = Model::new(4 * MIB)?;
+    model.fill(&first, 3 * MIB)?;
+    second.unserved = Some("disk");
+    switch_over(&first, &second, "disk", "", &mut model)?;
+    first.unserved = Some("back");
+    let downloaded = switch_over(&second, &first, "back", " --seed disk", &mut model)?;
+    ensure!(downloaded < 2 * MIB as u64, "failing back has downloaded {downloaded} bytes");
+    Ok(Outcome::Passed)
+}
+
+/// Moves the volume `disk` to the volume `name` at the other site, and returns the bytes that were downloaded.
+fn switch_over(from: &Cluster, to: &Cluster, name: &str, options: &str, model: &mut Model) -> anyhow::Result<u64> {
+    let repository = Repository::directory(&from.scratch().join("repository"));
+    let command = |cluster: &Cluster, line: &str| repository.ballast(cluster, &line.split(' ').collect::<Vec<_>>());
+    let start =
+        |cluster: &Cluster, line: &str| Worker::start(&command(cluster, line)?, cluster.scratch().join("worker.log"));
+    let json = |cluster: &Cluster, line: &str| -> anyhow::Result<Value> {
+        Ok(serde_json::from_str(&process::run(&mut command(cluster, line)?, WAIT_TIMEOUT)?)?)
+    };
+    let shipper = [start(from, "backup ship disk --interval 3600")?];
+    wait_for_backup(command(from, "backup list")?, &shipper)?;
+    let follow = format!("standby follow {name}=disk --replicas 1{options}");
+    let follower = [start(to, &follow)?];
+    wait_past(to, name, 0, &follower)?;
+    drop(follower);
+    let promote = format!("standby promote {name} --planned --yes");
+    ensure!(!process::run_any(&mut command(to, &promote)?, WAIT_TIMEOUT)?.status.success(), "the source still runs");
+    let downloaded =
+        json(to, "standby status --json")?[0]["traffic"]["downloaded_bytes"].as_u64().context("no traffic")?;
+
+    model.scatter(from)?;
+    let upload = || -> anyhow::Result<Value> { Ok(json(from, "backup status --output json")?[0]["uploads"][0].take()) };
+    ensure!(upload()?["running"] == true && upload()?["is_final"] == false);
+    shipper[0].signal(Signal::TERM);
+    let deadline = Instant::now() + WAIT_TIMEOUT;
+    while upload()?["running"] == true && Instant::now() < deadline {
+        sleep(Duration::from_millis(100));
+    }
+    ensure!(upload()?["is_final"] == true, "{}", upload()?);
+    let follower = [start(to, &follow)?];
+    wait_past(to, name, upload()?["instant_ms"].as_u64().context("no instant")? - 1, &follower)?;
+    process::run(&mut command(to, &promote)?, WAIT_TIMEOUT)?;
+    model.expect(to, name)?;
+    Ok(downloaded)
 }
 
 /// `tests/fixtures/write-standby.sh` wrote the site and the repository.

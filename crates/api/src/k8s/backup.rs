@@ -32,10 +32,11 @@ pub(super) const OBJECT_NAME: &str = "^[a-z0-9]([-.a-z0-9]*[a-z0-9])?$";
 #[kube(validation = Rule::new("self.spec.url == oldSelf.spec.url").message("spec.url is immutable"))]
 #[serde(rename_all = "camelCase")]
 pub struct VolumeBackupLocationSpec {
-    /// `s3://BUCKET[/PREFIX]`, or `pvc://CLAIM[/DIRECTORY]` for a PVC in Ballast's namespace. Either must exist.
-    #[schemars(length(max = 1024), regex(pattern = "^(s3|pvc)://"))]
+    /// `s3://BUCKET[/PREFIX]`, the same with `gs://` or `az://`, or `pvc://CLAIM[/DIRECTORY]` for a PVC in Ballast's
+    /// namespace. The bucket or PVC must exist.
+    #[schemars(length(max = 1024), regex(pattern = "^(s3|gs|az|pvc)://"))]
     pub url: String,
-    /// URL of the S3 server. The default is Amazon S3.
+    /// URL of the server. The default is that of AWS, Google or Azure.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub endpoint: Option<String>,
     /// The bucket's region. The default is us-east-1.

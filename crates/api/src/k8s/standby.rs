@@ -5,6 +5,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::backup::OBJECT_NAME;
+use super::backup::extended::Traffic;
 
 /// Label of a standby's PVCs: the name of the VolumeStandby. Until the promotion, they and their CStorVolumes also
 /// have the annotation [`RESTORING`](super::backup::RESTORING) with its uid.
@@ -77,6 +78,11 @@ pub struct StandbyClaim {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 253))]
     pub storage_class_name: Option<String>,
+    /// To fail back: the PVC in this namespace from which the source was switched over. It is copied and not changed,
+    /// so that only the later changes are downloaded.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = 253), regex(pattern = OBJECT_NAME))]
+    pub seed_claim: Option<String>,
 }
 
 /// "Pending" until the PVCs hold a whole backup. "Rewound" once `spec.time` is reached. "Failed" is not retried.
@@ -116,6 +122,12 @@ pub struct VolumeStandbyStatus {
     /// The start of the continuous history that `spec.time` can reach, RFC 3339. Absent for scheduled backups.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub earliest_time: Option<String>,
+    /// The PVCs have the source's last write, because it was switched over while no pod used it.
+    #[serde(rename = "final", skip_serializing_if = "std::ops::Not::not")]
+    pub is_final: bool,
+    /// The follower's use of the location.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub traffic: Option<Traffic>,
     /// Progress of the first download, 0 to 100.
     pub percent: i64,
     /// The PVCs that were created, in the order of the spec.

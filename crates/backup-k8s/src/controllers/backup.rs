@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use ballast_api::control::snapshot_request;
 use ballast_api::k8s::CStorVolume;
-use ballast_api::k8s::backup::extended::{GROUP, GROUP_PENDING, VolumeBackup, VolumeBackupStatus};
+use ballast_api::k8s::backup::extended::{EXPIRED, GROUP, GROUP_PENDING, VolumeBackup, VolumeBackupStatus};
 use ballast_api::k8s::backup::{RESTORING, SCHEDULE};
 use ballast_api::{BLOCK_SIZE, SnapshotId};
 use jiff::{SignedDuration, Timestamp};
@@ -31,6 +31,9 @@ use crate::model::{
     COMPLETED, FAILED, PENDING, PURGING, RUNNING, claim, created, is_finished, is_in_progress, is_purged, metadata,
     names, pending_verification, rfc3339,
 };
+
+/// An expiry tries to read this many newer backups back.
+const MAX_SUCCESSORS: usize = 4;
 
 /// A backup fails if its snapshot cannot be taken within this time.
 const SNAPSHOT_DEADLINE: SignedDuration = SignedDuration::from_hours(1);
@@ -275,6 +278,20 @@ async fn reconcile_purge(
     Ok(Some(delay))
 }
 
+/// The stored names of the volume's next backup that stays, which is the cheapest to read back, and of its newest.
+async fn successors(context: &Context, old: &VolumeBackup, own: &VolumeBackupStatus) -> Result<Vec<String>, Error> {
+    let mut all = context.beside::<VolumeBackup>(old).list(&ListParams::default()).await?.items;
+    all.retain(|new| created(new) >= created(old) && new.spec.location == old.spec.location && !is_purged(new));
+    all.sort_by_key(created);
+    let stored =
+        all.into_iter().filter_map(|new| new.status).filter(|new| new.phase == COMPLETED && new.volume == own.volume);
+    let mut names: Vec<String> = stored.map(|new| new.stored_name.clone()).collect();
+    if names.len() > MAX_SUCCESSORS {
+        names.drain(1..=names.len() - MAX_SUCCESSORS);
+    }
+    Ok(names)
+}
+
 /// Returns a message for the status while the Job runs, and `None` once nothing is stored.
 async fn purge(context: &Context, backup: &VolumeBackup, status: &VolumeBackupStatus) -> Result<Option<String>, Error> {
     if status.stored_name.is_empty() {
@@ -282,7 +299,11 @@ async fn purge(context: &Context, backup: &VolumeBackup, status: &VolumeBackupSt
     }
     let Some(observed) = jobs::observe(context, Kind::Purge, &backup.uid().unwrap_or_default()).await? else {
         revert::check_not_a_source(context, &backup.spec.location, &status.stored_name).await?;
-        jobs::start_on_stored(context, backup, status, Action::Purge, BTreeMap::new()).await?;
+        let action = match backup.annotations().contains_key(EXPIRED) {
+            true => Action::Expire { successors: successors(context, backup, status).await? },
+            false => Action::Purge,
+        };
+        jobs::start_on_stored(context, backup, status, action, BTreeMap::new()).await?;
         return Ok(Some(String::new()));
     };
     match observed.state {

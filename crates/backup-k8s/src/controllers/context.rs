@@ -162,7 +162,7 @@ impl Context {
         let spec = &location.spec;
         let url = ClaimUrl::parse(&spec.url).map_err(|error| Error::Blocked(error.to_string()))?;
         if url.is_none() && spec.role.is_none() && spec.secret_name.is_empty() {
-            return Err(Error::Blocked(String::from("an s3:// location needs spec.secretName or spec.role")));
+            return Err(Error::Blocked(String::from("a location in a bucket needs spec.secretName or spec.role")));
         }
         let secret = self.secret(&spec.secret_name).await?;
         let bucket = Bucket::new(spec.into(), secret);

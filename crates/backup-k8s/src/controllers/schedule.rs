@@ -9,7 +9,7 @@ mod snapshots;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ballast_api::k8s::backup::extended::{DAMAGED, VolumeBackup, VolumeSchedule, VolumeScheduleStatus};
+use ballast_api::k8s::backup::extended::{DAMAGED, EXPIRED, VolumeBackup, VolumeSchedule, VolumeScheduleStatus};
 use ballast_api::k8s::backup::{RESTORING, SCHEDULE, VolumeBackupSpec};
 use ballast_api::k8s::labels::REVERT_WRITING;
 use ballast_kubeutil::write::is_status;
@@ -30,6 +30,7 @@ use crate::model::{COMPLETED, FAILED, created, is_purged, names, pending_verific
 
 /// How often retention is applied.
 const INTERVAL: Duration = Duration::from_secs(30);
+const SWITCHOVER_INTERVAL: Duration = Duration::from_secs(5);
 const PROBLEMS_SHOWN: usize = 5;
 
 pub(super) async fn reconcile(watched: Arc<VolumeSchedule>, context: Arc<Context>) -> Result<Next, Error> {
@@ -51,7 +52,11 @@ pub(super) async fn reconcile(watched: Arc<VolumeSchedule>, context: Arc<Context
         }
     };
     context.save(&mut schedule, &status).await?;
-    shipping.map(|_| Some(delay))
+    // The application is down until a switchover is complete.
+    let requested = schedule.spec.continuous.as_ref().and_then(|continuous| continuous.switchover.as_ref());
+    let is_switching =
+        requested.is_some() && requested != status.continuous.as_ref().and_then(|it| it.switchover.as_ref());
+    shipping.map(|_| Some(if is_switching { delay.min(SWITCHOVER_INTERVAL) } else { delay }))
 }
 
 /// Returns when to look again.
@@ -309,7 +314,8 @@ async fn create_group(
 
 async fn expire(context: &Context, schedule: &VolumeSchedule, old: &Run) -> Result<(), Error> {
     if schedule.spec.backup.is_some() {
-        let patch = Patch::Merge(json!({"metadata": {"uid": old.uid}, "spec": {"purge": true}}));
+        let metadata = json!({"uid": old.uid, "annotations": {EXPIRED: "true"}});
+        let patch = Patch::Merge(json!({"metadata": metadata, "spec": {"purge": true}}));
         context.beside::<VolumeBackup>(schedule).patch(&old.name, &PatchParams::default(), &patch).await?;
     } else {
         let same = Preconditions { uid: Some(old.uid.clone()), resource_version: None };

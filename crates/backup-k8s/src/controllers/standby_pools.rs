@@ -16,6 +16,7 @@ const TIMEOUT: Duration = Duration::from_secs(20);
 #[tonic::async_trait]
 pub(super) trait StandbyPools: Send + Sync {
     async fn status(&self, group: &[Replicas]) -> Result<Status, Error>;
+    async fn catch_up(&self, group: &[Replicas]) -> Result<bool, Error>;
     async fn hold(&self, group: &[Replicas]) -> Result<Held, Error>;
     async fn release(&self, group: &[Replicas]) -> Result<(), Error>;
     async fn promoted(&self, group: &[Replicas]) -> Result<Option<Promoted>, Error>;
@@ -29,6 +30,11 @@ impl StandbyPools for Rpc {
     async fn status(&self, group: &[Replicas]) -> Result<Status, Error> {
         let volumes = volumes(group)?;
         bounded(Box::pin(ballast_standby::status(&volumes))).await
+    }
+
+    async fn catch_up(&self, group: &[Replicas]) -> Result<bool, Error> {
+        let volumes = volumes(group)?;
+        bounded(Box::pin(ballast_standby::internal::catch_up(&volumes))).await
     }
 
     async fn hold(&self, group: &[Replicas]) -> Result<Held, Error> {

@@ -10,10 +10,11 @@ use ballast_api::control::snapshot_request::Action;
 use ballast_api::control::{ReplicaStatus, SnapshotStatus};
 use ballast_api::k8s::backup::extended::{VolumeBackup, VolumeRestore, VolumeSchedule};
 use ballast_api::k8s::{CStorVolume, VolumeRevert, VolumeStandby};
-use ballast_api::standby::SHIPPING_PREFIX;
+use ballast_api::standby::{PROMOTED_PREFIX, SHIPPING_PREFIX};
 use ballast_api::{SnapshotId, VolumeId};
 use ballast_kubeutil::write::is_status;
 use futures_util::future::join_all;
+use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::Deployment;
 use k8s_openapi::api::batch::v1::Job;
 use kube::api::ListParams;
@@ -31,6 +32,8 @@ use crate::model::{FAILED, is_finished, is_in_progress, is_purged, pending_verif
 
 const INTERVAL: Duration = Duration::from_secs(30);
 const MIN_INTERVAL: Duration = Duration::from_secs(2);
+/// How long the snapshot of a planned promotion waits for a continuous backup.
+const PROMOTED_LIFETIME_MS: i64 = 24 * 3600 * 1000;
 
 pub(super) async fn run(context: Arc<Context>) {
     loop {
@@ -62,7 +65,7 @@ async fn sweep(context: &Context) -> Result<(), Error> {
     for (endpoint, replica) in leaders {
         let Ok(volume) = VolumeId::from_slice(&replica.volume) else { continue };
         let mut obsolete = snapshots::obsolete(&replica.snapshots, &backups);
-        obsolete.extend(of_ended_streams(volume, &replica.snapshots, &workers));
+        obsolete.extend(of_ended_streams(volume, &replica.snapshots, &workers, context.services.now()));
         for snapshot in obsolete {
             // The base of a revert is named like the snapshot of a backup.
             if reverts.get(&snapshot.to_string()).is_some_and(|revert| !revert.is_finished()) {
@@ -109,12 +112,22 @@ fn is_for_shipping(snapshot: &SnapshotStatus) -> bool {
     snapshot.name.starts_with(SHIPPING_PREFIX)
 }
 
-/// The snapshots of those continuous backups of a volume that no longer have a shipper.
-fn of_ended_streams(volume: VolumeId, held: &[SnapshotStatus], workers: &[Deployment]) -> Vec<SnapshotId> {
+/// The snapshots of those continuous backups of a volume that no longer have a shipper, and an old promoted state.
+fn of_ended_streams(
+    volume: VolumeId,
+    held: &[SnapshotStatus],
+    workers: &[Deployment],
+    now: Timestamp,
+) -> Vec<SnapshotId> {
+    let awaits_shipper = |held: &SnapshotStatus| {
+        held.name.starts_with(PROMOTED_PREFIX)
+            && now.as_millisecond() - held.taken_ms.cast_signed() < PROMOTED_LIFETIME_MS
+    };
     let live: Vec<String> =
         workers.iter().filter_map(|worker| stream_of(worker, volume)).map(ballast_standby::stream_prefix).collect();
     held.iter()
         .filter(|held| is_for_shipping(held) && !live.iter().any(|prefix| held.name.starts_with(prefix)))
+        .filter(|held| !awaits_shipper(held))
         .filter_map(|held| SnapshotId::from_slice(&held.snapshot).ok())
         .collect()
 }

@@ -3,7 +3,7 @@
 //! A worker is a Deployment in Ballast's namespace, and takes no place in the Jobs' queues. The sweeper stops it
 //! once its owner is gone.
 
-use ballast_api::k8s::backup::extended::VolumeBackupLocation;
+use ballast_api::k8s::backup::extended::{Traffic, VolumeBackupLocation};
 use ballast_api::k8s::config::{Config, VolumeSettings};
 use ballast_api::k8s::{CStorVolume, labels};
 use ballast_kubeutil::write::is_status;
@@ -97,11 +97,26 @@ pub(super) async fn explain(context: &Context, name: &str) -> Result<Option<Stri
     Ok(state::worker_problem(&worker, &pods(context, name).await?))
 }
 
-/// A shipper's last report, if its log can be read.
+/// The last report of the shipper with the current order, if its log can be read.
 pub(super) async fn shipped(context: &Context, name: &str) -> Result<Option<ballast_standby::Report>, Error> {
+    let Some(worker) = context.own::<Deployment>().get_opt(name).await? else { return Ok(None) };
     let mut pods = pods(context, name).await?;
-    pods.retain(|pod| pod.metadata.deletion_timestamp.is_none());
+    pods.retain(|pod| {
+        pod.metadata.deletion_timestamp.is_none() && pod.annotations().get(DIGEST) == worker.annotations().get(DIGEST)
+    });
     Ok(jobs::log_tail(context, &pods).await.and_then(|log| state::shipped(&log)))
+}
+
+/// A worker's counters, as a status has them.
+pub(super) fn traffic(counted: ballast_backup::Traffic) -> Traffic {
+    let mut traffic = Traffic::default();
+    traffic.puts = counted.puts.cast_signed();
+    traffic.gets = counted.gets.cast_signed();
+    traffic.lists = counted.lists.cast_signed();
+    traffic.deletes = counted.deletes.cast_signed();
+    traffic.uploaded_bytes = counted.uploaded_bytes.cast_signed();
+    traffic.downloaded_bytes = counted.downloaded_bytes.cast_signed();
+    traffic
 }
 
 pub(super) async fn all(context: &Context) -> Result<Vec<Deployment>, Error> {

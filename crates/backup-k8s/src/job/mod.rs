@@ -4,6 +4,7 @@
 //! standard output, and its [`Report`] or an error as its termination message. A worker runs
 //! the same program, with an order that ends only with an error.
 
+mod check;
 pub(crate) mod object;
 mod process;
 mod report;
@@ -59,6 +60,10 @@ pub(crate) enum Action {
         skip_damaged: bool,
     },
     Purge,
+    /// A purge that first reads one of these newer backups back.
+    Expire {
+        successors: Vec<String>,
+    },
     Verify,
     /// Prints a location's contents, with at least the descriptions of the backups that have this prefix.
     List {
@@ -84,9 +89,17 @@ pub(crate) enum Action {
         members: Vec<Shipped>,
         stream: String,
         interval_seconds: Option<u64>,
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        history_seconds: Option<u64>,
+        /// The request for a switchover, once no pod uses the volumes.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        switchover: Option<String>,
     },
     Follow {
         members: Vec<(Replicas, Origin)>,
+        /// See [`ballast_standby::Volume::with_seed`]. Each has the id of its member.
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        seeds: Vec<(VolumeId, Replicas)>,
         until_ms: Option<u64>,
     },
     /// The worker idles after its success, which [`ballast_standby::promoted`] shows.

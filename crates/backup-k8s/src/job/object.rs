@@ -25,6 +25,9 @@ pub(crate) const VOLUME: &str = "openebs.io/backup-volume";
 /// Annotation on a verification: the value of `spec.verify` that it serves.
 pub(crate) const REQUEST: &str = "openebs.io/verify";
 
+/// Azure's webhook gives a workload identity only to pods with this label.
+const AZURE_IDENTITY: &str = "azure.workload.identity/use";
+
 const SECRET_DIR: &str = "/etc/ballast/location";
 const TLS_DIR: &str = "/etc/ballast/tls";
 const NOBODY: i64 = 65534;
@@ -53,7 +56,7 @@ impl Kind {
         match action {
             Action::Backup { .. } => Self::Backup,
             Action::Restore { .. } => Self::Restore,
-            Action::Purge => Self::Purge,
+            Action::Purge | Action::Expire { .. } => Self::Purge,
             Action::List { .. } => Self::List,
             Action::Verify => Self::Verify,
             Action::Revert { .. } | Action::Undo { .. } => Self::Revert,
@@ -97,7 +100,7 @@ impl NewJob<'_> {
     pub(crate) fn build(&self, options: &Options) -> serde_json::Result<Job> {
         let kind = Kind::of(&self.action);
         let settings = self.location.and_then(|location| location.job.clone()).unwrap_or_default();
-        let labels = json!({
+        let mut labels = json!({
             "app": "ballast-backup",
             "app.kubernetes.io/managed-by": "ballast-operator",
             KIND: kind.as_str(),
@@ -124,6 +127,9 @@ impl NewJob<'_> {
             }
         }
         let role = self.location.and_then(|location| location.role.as_ref());
+        if role.is_some() && self.location.is_some_and(|location| location.url.starts_with("az://")) {
+            labels[AZURE_IDENTITY] = json!("true");
+        }
         let account = role.map(|role| &role.service_account_name).or(options.service_account.as_ref());
         if self.tls {
             volumes.push(json!({"name": "tls", "secret": {"secretName": format!("{}-target-tls", self.volume)}}));

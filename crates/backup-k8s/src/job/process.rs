@@ -12,10 +12,11 @@ use ballast_backup::{
 };
 use ballast_backup_volume::{Headroom, PoolSource, Selector, VolumeSink};
 use ballast_input::text;
+use ballast_standby::ShipOptions;
 
 use super::object::Kind;
 use super::revert::{self, Outcome, Source};
-use super::{Action, Order, PROGRESS, Report, Task, standby};
+use super::{Action, Order, PROGRESS, Report, Task, check, standby};
 use crate::services::{Bucket, listing};
 
 /// How long one attempt waits for the end of an outage of the bucket.
@@ -102,12 +103,15 @@ async fn work(order: Order, bucket: Option<&Bucket>, progress: OnProgress<'_>) -
         if error.is_transient() { of_volume(error) } else { Error::Invalid(error.to_string()) }
     };
     match order.action {
-        Action::Ship { members, stream, interval_seconds } => {
-            let Err(error) = standby::ship(required(bucket)?, members, stream, interval_seconds).await;
+        Action::Ship { members, stream, interval_seconds, history_seconds, switchover } => {
+            let mut options = ShipOptions::new(stream);
+            options.interval = interval_seconds.map_or(options.interval, Duration::from_secs);
+            options.history = history_seconds.map(Duration::from_secs);
+            let Err(error) = standby::ship(required(bucket)?, members, &options, switchover.is_some()).await;
             Err(error)
         }
-        Action::Follow { members, until_ms } => {
-            let Err(error) = standby::follow(required(bucket)?, members, until_ms).await;
+        Action::Follow { members, seeds, until_ms } => {
+            let Err(error) = standby::follow(required(bucket)?, members, &seeds, until_ms).await;
             Err(error)
         }
         Action::Promote { volumes, until_ms } => {
@@ -158,10 +162,9 @@ async fn work(order: Order, bucket: Option<&Bucket>, progress: OnProgress<'_>) -
         }
         Action::Verify => {
             let (settings, name) = stored(bucket, &order.name)?;
-            let verify =
-                async { Repository::open(&settings).await?.verify(std::slice::from_ref(&name), progress).await };
+            let verify = async { check::verify(&Repository::open(&settings).await?, &name, progress).await };
             let damage = match verify.await {
-                Ok(results) => results.into_iter().flat_map(|result| result.damage).collect(),
+                Ok(damage) => damage,
                 // The VolumeBackup says that it is stored.
                 Err(
                     error @ (Error::NotFound(_)
@@ -176,13 +179,17 @@ async fn work(order: Order, bucket: Option<&Bucket>, progress: OnProgress<'_>) -
             damage.iter().for_each(|damage: &Damage| tracing::warn!(%damage, "the backup is damaged"));
             Ok(Report::new(&damage, &[]))
         }
-        Action::Purge => {
+        Action::Purge | Action::Expire { .. } => {
             let (settings, name) = stored(bucket, &order.name)?;
-            let deleted = match Repository::open(&settings).await {
+            let repository = match Repository::open(&settings).await {
                 // The first backup failed before it wrote anything.
                 Err(Error::NoRepository(_)) => return Ok(Report::default()),
-                repository => repository?.delete(&name, progress).await?,
+                repository => repository?,
             };
+            if let Action::Expire { successors } = &order.action {
+                check::superseded(&repository, &name, successors).await?;
+            }
+            let deleted = repository.delete(&name, progress).await?;
             if let Some(reason) = deleted.deferred {
                 tracing::warn!(reason = redact(bucket, &reason), "a later deletion will reclaim the space");
             }

@@ -4,9 +4,12 @@ use std::convert::Infallible;
 use std::io::{self, Write as _};
 use std::time::Duration;
 
+use ballast_api::VolumeId;
 use ballast_backup::Error;
+use ballast_standby::internal::{Control, ship_until};
 use ballast_standby::{Cause, FollowOptions, Origin, Report, ShipOptions, Shipment, Volume};
 use serde_json::json;
+use tokio::sync::watch;
 
 use super::{Replicas, SHIPPED, Shipped};
 use crate::services::Bucket;
@@ -26,8 +29,8 @@ fn failure(error: ballast_standby::Error) -> Error {
 pub(super) async fn ship(
     bucket: &Bucket,
     members: Vec<Shipped>,
-    stream: String,
-    interval_seconds: Option<u64>,
+    options: &ShipOptions,
+    is_unused: bool,
 ) -> Result<Infallible, Error> {
     let mut shipments = Vec::new();
     for member in members {
@@ -35,21 +38,26 @@ pub(super) async fn ship(
         shipment.labels = member.labels;
         shipments.push(shipment);
     }
-    let mut options = ShipOptions::new(stream);
-    options.interval = interval_seconds.map_or(options.interval, Duration::from_secs);
     let print = |report: &Report| _ = writeln!(io::stdout(), "{SHIPPED}{}", json!(report));
     let settings = bucket.settings()?;
-    Err(failure(ballast_standby::ship(&settings, &shipments, &options, &print).await))
+    let (_never, control) = watch::channel(Control::new(false, is_unused));
+    let result = ship_until(&settings, &shipments, options, &print, control).await;
+    Err(failure(result.expect_err("only a stop ends the shipper without an error")))
 }
 
 pub(super) async fn follow(
     bucket: &Bucket,
     members: Vec<(Replicas, Origin)>,
+    seeds: &[(VolumeId, Replicas)],
     until_ms: Option<u64>,
 ) -> Result<Infallible, Error> {
     let mut group = Vec::new();
     for (replicas, origin) in members {
-        group.push((volume(&replicas)?, origin));
+        let standby = match seeds.iter().find(|(member, _)| *member == replicas.id) {
+            Some((_, seed)) => volume(&replicas)?.with_seed(volume(seed)?),
+            None => volume(&replicas)?,
+        };
+        group.push((standby, origin));
     }
     let mut options = FollowOptions::default();
     options.until_ms = until_ms;

@@ -111,7 +111,9 @@ impl NewWorker<'_> {
 fn volume_ids(action: &Action) -> Vec<VolumeId> {
     match action {
         Action::Ship { members, .. } => members.iter().map(|member| member.volume.id).collect(),
-        Action::Follow { members, .. } => members.iter().map(|(volume, _)| volume.id).collect(),
+        Action::Follow { members, seeds, .. } => {
+            members.iter().map(|(volume, _)| volume.id).chain(seeds.iter().map(|(_, seed)| seed.id)).collect()
+        }
         Action::Promote { volumes, .. } => volumes.iter().map(|volume| volume.id).collect(),
         _ => Vec::new(),
     }

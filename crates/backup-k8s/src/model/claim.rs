@@ -43,7 +43,7 @@ pub(crate) mod key {
     pub(super) const ACCESS: &str = "accessModes";
     pub(super) const FILE_SYSTEM: &str = "fsType";
     pub(super) const LUKS: &str = "luks";
-    pub(super) const UNUSED: &str = "unused";
+    pub(crate) const UNUSED: &str = "unused";
     pub(super) const ATTRIBUTES_CLASS: &str = "attributesClass";
     pub(super) const REQUESTED_SIZE: &str = "requestedSize";
     /// `SCHEDULE/MEMBERS`, or empty outside a group. Earlier releases did not write it.

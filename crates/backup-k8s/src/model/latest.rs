@@ -31,6 +31,10 @@ pub(crate) enum Problem {
     Damaged(String),
     #[error("{0}")]
     Origin(String),
+    #[error(
+        "its newest backup is of a volume that was never used, and {0} is of an earlier one; restore one by its name"
+    )]
+    Unused(String),
     #[error("no backup of its group has all members; restore a backup by its name")]
     Incomplete,
     #[error("no backup can be chosen for PVC {0}, which is in the same group")]
@@ -144,6 +148,11 @@ impl<'a> History<'a> {
             return Err(Problem::Damaged(stored.to_owned()));
         }
         let backups = &self.claims[name];
+        let is_unused = |backup: &BackupInfo| backup.labels.get(key::UNUSED).is_some_and(|label| label == "true");
+        let earlier = backups.iter().rfind(|it| it.snapshot.volume_id != chosen.snapshot.volume_id && !is_unused(it));
+        if let Some(earlier) = earlier.filter(|_| is_unused(chosen)) {
+            return Err(Problem::Unused(earlier.name.to_string()));
+        }
         let own: Catalog = backups.iter().copied().cloned().collect();
         let accepted =
             own.latest(&[origin::of(namespace, name)]).map_err(|error| Problem::Origin(error.to_string()))?;
@@ -284,6 +293,17 @@ mod tests {
     fn a_damaged_newest_manifest_is_a_problem_of_the_whole_group() {
         assert_eq!(chosen(&[run(1, "ab", TWO), run(2, "a", TWO)], &run(2, "bc", TWO)), "a! b! c!");
         assert_eq!(chosen(&[run(2, "ab", TWO)], &run(1, "b", TWO)), "a2a b2a");
+    }
+
+    #[test]
+    fn an_empty_successor_does_not_replace_a_volume_with_data() {
+        let (mut old, mut new) = (run(1, "a", SINGLE), run(2, "A", SINGLE));
+        old[0].data_bytes = 4096;
+        assert_eq!(chosen(&[old.clone(), new.clone()], &[]), "a!");
+        new[0].base_snapshot_id = Some(String::from("expired"));
+        assert_eq!(chosen(&[old.clone(), new.clone()], &[]), "a2");
+        new[0].labels.insert(key::UNUSED.to_owned(), String::from("true"));
+        assert_eq!(chosen(&[old, new], &[]), "a!");
     }
 
     #[test]

@@ -34,6 +34,8 @@ pub(crate) enum BackupCommand {
     Delete(LocalDeleteArgs),
     /// Upload changes every few seconds until interrupted, for a standby at another site
     Ship(ShipArgs),
+    /// Show which volumes are shipped, and how old their newest uploads are
+    Status(ReadArgs),
     /// Delete the hidden snapshots that shipping has left; the backups are kept
     Unship(UnshipArgs),
 }
@@ -122,6 +124,9 @@ pub(crate) struct ShipArgs {
     /// Time between uploads
     #[arg(long, value_name = "SECONDS", default_value_t = 5, value_parser = clap::value_parser!(u64).range(1..=3600))]
     pub(crate) interval: u64,
+    /// How far back a standby can be rewound, such as 6h; at most 7d [default: the rewind window, or else 15m]
+    #[arg(long, value_name = "DURATION", value_parser = history)]
+    pub(crate) history: Option<u64>,
     /// Time between checkpoints
     #[arg(long, hide = true, value_name = "SECONDS", value_parser = clap::value_parser!(u64).range(2..))]
     pub(crate) checkpoint_interval: Option<u64>,
@@ -141,4 +146,9 @@ pub(crate) struct UnshipArgs {
     pub(crate) volumes: Vec<VolumeName>,
     #[command(flatten)]
     pub(crate) dir: DataDirArg,
+}
+
+fn history(written: &str) -> Result<u64, String> {
+    let seconds = values::seconds(written)?;
+    if (60..=7 * 24 * 3600).contains(&seconds) { Ok(seconds) } else { Err(String::from("the limits are 1m and 7d")) }
 }

@@ -21,17 +21,18 @@ type Seconds = Option<u32>;
 /// Selects a repository. Secrets come from files and the environment, never from the command line.
 #[derive(Clone, Debug, Args, Serialize, Deserialize)]
 pub(crate) struct RepositoryArgs {
-    /// Backup repository: s3://BUCKET[/PREFIX] or a directory. S3 keys are read from AWS_ACCESS_KEY_ID,
-    /// AWS_SECRET_ACCESS_KEY and AWS_SESSION_TOKEN
+    /// Backup repository: s3://BUCKET[/PREFIX], the same with gs:// or az://, or a directory. Keys are read from
+    /// AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and AWS_SESSION_TOKEN; from GOOGLE_APPLICATION_CREDENTIALS; or from
+    /// AZURE_STORAGE_ACCOUNT_NAME and AZURE_STORAGE_ACCOUNT_KEY
     #[arg(long, short = 'r', env = "BALLAST_BACKUP_REPOSITORY", hide_env_values = true, value_name = "URL")]
     pub(crate) repository: String,
-    /// S3 server, with https:// or http:// [env: AWS_ENDPOINT_URL_S3, AWS_ENDPOINT_URL] [default: AWS]
+    /// Server, with https:// or http:// [env for S3: AWS_ENDPOINT_URL_S3, AWS_ENDPOINT_URL] [default: the cloud's]
     #[arg(long, value_name = "URL")]
     pub(crate) endpoint: Option<String>,
     /// S3 region [env: AWS_REGION, AWS_DEFAULT_REGION] [default: us-east-1]
     #[arg(long)]
     pub(crate) region: Option<String>,
-    /// Get temporary S3 keys from a cloud role: web identity, container credentials or the instance profile
+    /// Get temporary keys from a cloud role: a workload identity, container credentials or the machine's role
     #[arg(long)]
     pub(crate) cloud_role: bool,
     /// Where requests name the bucket: path or virtual-host
@@ -81,8 +82,12 @@ impl RepositoryArgs {
             option.clone().or_else(|| names.into_iter().find_map(&variable))
         };
         let endpoint = given(&self.endpoint, ["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL"]);
+        let mut ca_file = self.ca_file.clone();
         if let Some(directory) = settings.location.path() {
             self.check_directory(directory, endpoint.is_some())?;
+            ca_file = None;
+        } else if settings.set_cloud_access(self.cloud_role, &variable)? {
+            settings.endpoint = self.endpoint.clone().or(settings.endpoint);
         } else {
             settings.endpoint = endpoint;
             settings.region = given(&self.region, ["AWS_REGION", "AWS_DEFAULT_REGION"]);
@@ -92,10 +97,10 @@ impl RepositoryArgs {
             } else {
                 settings.credentials = Credentials::from_env();
             }
-            let ca_file = self.ca_file.clone().or_else(|| variable("AWS_CA_BUNDLE").map(PathBuf::from));
-            settings.ca_pem =
-                ca_file.map(|path| text::read_bytes(&path, 4 << 20).map_err(unreadable(&path))).transpose()?;
+            ca_file = ca_file.or_else(|| variable("AWS_CA_BUNDLE").map(PathBuf::from));
         }
+        settings.ca_pem =
+            ca_file.map(|path| text::read_bytes(&path, 4 << 20).map_err(unreadable(&path))).transpose()?;
         // An empty passphrase is passed on and refused: it must not mean "no encryption".
         settings.passphrase = match (&self.passphrase_file, env::var(PASSPHRASE_VARIABLE)) {
             (Some(path), _) => Some(text::read(path, 4096).map_err(unreadable(path))?),
@@ -216,6 +221,18 @@ mod tests {
         assert!(settings("-r s3://bucket --cloud-role", &variables).unwrap().role.is_some());
         assert!(settings("-r bucket --cloud-role", &variables).is_err());
         assert!(settings("-r pvc://nfs", &[]).unwrap_err().to_string().contains("VolumeBackupLocation"));
+    }
+
+    #[test]
+    fn aws_variables_do_not_apply_to_other_clouds() {
+        let variables = [
+            ("AWS_ENDPOINT_URL", "http://127.0.0.1:1"),
+            ("AZURE_STORAGE_ACCOUNT_NAME", "shop"),
+            ("AZURE_STORAGE_ACCOUNT_KEY", "a2V5"),
+        ];
+        assert_eq!(settings("-r az://c", &variables).unwrap().endpoint.unwrap(), "https://shop.blob.core.windows.net");
+        assert_eq!(settings("-r gs://b --cloud-role", &variables).unwrap().endpoint, None);
+        assert!(settings("-r gs://b", &variables).unwrap_err().to_string().contains("GOOGLE_APPLICATION_CREDENTIALS"));
     }
 
     #[test]

@@ -35,6 +35,10 @@ pub(crate) struct FollowArgs {
     /// Follow this volume, if several were backed up under one name; repeatable
     #[arg(long = "source-id", value_name = "UUID")]
     pub(crate) source_ids: Vec<VolumeId>,
+    /// To fail back: the volume here from which the source was switched over, so that only the later changes are
+    /// downloaded; once for each volume of the group, in their order
+    #[arg(long = "seed", value_name = "VOLUME")]
+    pub(crate) seeds: Vec<VolumeName>,
     /// Rewind to this time, such as '5 minutes ago' or 2026-03-01T14:05:09Z, and exit; the newest state is kept too
     #[arg(long, value_name = "TIME", value_parser = past)]
     pub(crate) to: Option<u64>,
@@ -108,6 +112,9 @@ pub(crate) struct PromoteArgs {
     /// Promote the newest state although the standby was rewound, and discard the rewound one
     #[arg(long, conflicts_with = "rewound")]
     pub(crate) newest: bool,
+    /// Promote only with the source's last write: its `backup ship` was stopped while no host used the volumes
+    #[arg(long, conflicts_with_all = ["rewound", "accept_loss"])]
+    pub(crate) planned: bool,
     /// Promote even if the repository has newer data than the standby
     #[arg(long)]
     pub(crate) accept_loss: bool,

@@ -111,6 +111,9 @@ function tiles(page) {
     "replica",
   );
   const completed = backups.filter((backup) => backup.state === "Completed");
+  const hasBackup = (volume) =>
+    completed.some((backup) => backup.namespace === volume.namespace && backup.source === (volume.pvc ?? volume.name));
+  const covered = `${volumes.filter(hasBackup).length} of ${format.counted(volumes.length, "volume")} backed up`;
   const snapshots = format.counted(volumes.flatMap((volume) => volume.snapshots).length, "snapshot");
   return h(
     "div.tiles",
@@ -130,7 +133,7 @@ function tiles(page) {
           "backups",
           "Last backup",
           ago(page, completed.reduce((newest, backup) => Math.max(newest, backup.created_ms), 0) || null),
-          `${format.counted(completed.length, "backup")}, ${snapshots}`,
+          `${covered}, ${snapshots}`,
         )
       : tile("backups", "Last backup", "None", snapshots),
   );

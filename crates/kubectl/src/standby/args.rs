@@ -44,6 +44,14 @@ pub(super) enum Action {
         #[command(flatten)]
         wait: Wait,
     },
+    /// At the source: wait until no pod uses a schedule's PVCs, and upload their final state
+    Switchover {
+        /// Name of the VolumeSchedule
+        #[arg(value_parser = object_name)]
+        schedule: String,
+        #[command(flatten)]
+        wait: Wait,
+    },
     /// Stop following and make the PVCs usable; this cannot be undone
     Promote(Promote),
 }
@@ -59,6 +67,9 @@ pub(super) struct Promote {
     /// Rewind first, and discard the later data: '5 minutes ago', or 2026-03-01T14:05:09Z
     #[arg(long, value_name = "TIME")]
     pub(super) to: Option<String>,
+    /// Wait for the final state of `standby switchover`, so that no write is lost
+    #[arg(long, conflicts_with = "to")]
+    pub(super) planned: bool,
     /// Do not ask before promoting
     #[arg(long, short)]
     pub(super) yes: bool,

@@ -15,8 +15,13 @@ const CLAIM_LOST: &str = "ClaimLost";
 #[derive(Clone, Copy)]
 pub(super) enum Goal<'a> {
     Drill(&'a str),
-    Rewind { time: &'a str, typed: Option<&'a str> },
+    Rewind {
+        time: &'a str,
+        typed: Option<&'a str>,
+    },
     Resume,
+    /// It has the source's last write. Only the source can bring that about.
+    Final,
     Promote,
 }
 
@@ -46,6 +51,7 @@ impl Goal<'_> {
             Self::Drill(suffix) => json!({"spec": {"drill": suffix}}),
             Self::Rewind { time, typed } => set_time(Some(time), typed),
             Self::Resume => set_time(None, None),
+            Self::Final => json!({}),
             // The time is the one that the user has confirmed, even if someone has changed it since.
             Self::Promote => json!({"spec": {"time": standby.spec.time, "promote": true}}),
         };
@@ -57,7 +63,7 @@ impl Goal<'_> {
         match self {
             Self::Drill(suffix) => standby.spec.drill.as_deref() == Some(suffix),
             Self::Rewind { time, .. } => standby.spec.time.as_deref() == Some(time),
-            Self::Resume => standby.spec.time.is_none(),
+            Self::Resume | Self::Final => standby.spec.time.is_none(),
             Self::Promote => standby.spec.promote,
         }
     }
@@ -93,6 +99,8 @@ impl Goal<'_> {
                 Verdict::Failed(format!("{}; choose another time, or use rewind --resume", status.message))
             }
             (Self::Rewind { .. }, Phase::Rewound, _) | (Self::Resume, Phase::Following, _) => Verdict::Reached,
+            (Self::Final, ..) if status.is_final && status.reason.is_empty() => Verdict::Reached,
+            (Self::Final, ..) => waiting("Waiting for the final state of `standby switchover`", &status.message),
             (_, phase, _) => waiting(&format!("{phase:?}"), &status.message),
         }
     }

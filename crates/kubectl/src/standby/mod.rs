@@ -3,6 +3,7 @@
 mod args;
 mod goal;
 mod promote;
+mod switchover;
 mod view;
 
 use std::collections::BTreeMap;
@@ -61,6 +62,7 @@ impl Standby {
                 let selected = run.named(slice::from_ref(name)).await?;
                 run.pursue(selected, goal, *wait).await?
             }
+            Action::Switchover { schedule, wait } => return Box::pin(switchover::run(&run, schedule, *wait)).await,
             Action::Promote(args) => Box::pin(promote::run(&mut run, args, confirm)).await?,
         };
         let mut output = run.output(&view::list(&standbys), &view::table(&standbys))?;
@@ -147,7 +149,12 @@ impl Run<'_> {
                     Verdict::Reached => reached.push(standby),
                     Verdict::Failed(why) => self.fail(&standby, &why),
                     Verdict::Waiting(line) if began.elapsed().as_secs() >= wait.timeout => {
-                        self.fail(&standby, &format!("timed out, but the request stays in effect ({line})"));
+                        let rest = if matches!(goal, Goal::Final) {
+                            "and it was not promoted"
+                        } else {
+                            "but the request stays in effect"
+                        };
+                        self.fail(&standby, &format!("timed out, {rest} ({line})"));
                     }
                     Verdict::Waiting(line) => {
                         if line != shown {
@@ -163,7 +170,7 @@ impl Run<'_> {
     }
 
     async fn request(&self, standby: &VolumeStandby, goal: Goal<'_>) -> Result<(), Error> {
-        if goal.final_verdict(standby).is_some() {
+        if matches!(goal, Goal::Final) || goal.final_verdict(standby).is_some() {
             return Ok(());
         }
         let api = self.cluster.within::<VolumeStandby>(&standby.namespace().unwrap_or_default());

@@ -36,11 +36,16 @@ pub(super) async fn run(
             } else {
                 run.fail(&standby, "its promotion was already requested, and not to that time");
             }
+        } else if args.planned && standby.spec.time.is_some() {
+            run.fail(&standby, "it is rewound; use rewind --resume, or omit --planned");
         } else if let Some(why) = obstacle(&standby, time.is_some()) {
             run.fail(&standby, why);
         } else {
             new.push(standby);
         }
+    }
+    if args.planned {
+        new = run.pursue(new, Goal::Final, args.wait).await?;
     }
     // A rewind hides how new the data is.
     let live: Vec<String> = new.iter().filter(|standby| has_live_source(standby)).map(view::title).collect();
@@ -60,7 +65,11 @@ pub(super) async fn run(
         for failure in &run.failures {
             run.say(&format!("Will not promote {failure}"));
         }
-        if !args.yes && !confirm("Promote, and give up all later writes? This cannot be undone.") {
+        let question = match args.planned {
+            true => "Promote, with the source's last write? This cannot be undone.",
+            false => "Promote, and give up all later writes? This cannot be undone.",
+        };
+        if !args.yes && !confirm(question) {
             let rest = if time.is_some() { ", and the standbys stay rewound until rewind --resume" } else { "" };
             return Err(Error::Standby(format!("not confirmed; nothing was promoted{rest}")));
         }
@@ -123,5 +132,6 @@ fn obstacle(standby: &VolumeStandby, will_rewind: bool) -> Option<&'static str> 
 }
 
 fn has_live_source(standby: &VolumeStandby) -> bool {
-    standby.phase() == Phase::Following && view::lag_seconds(standby).is_some_and(|lag| lag < LIVE_SECONDS)
+    let is_final = standby.status.as_ref().is_some_and(|status| status.is_final);
+    standby.phase() == Phase::Following && !is_final && view::lag_seconds(standby).is_some_and(|lag| lag < LIVE_SECONDS)
 }

@@ -34,6 +34,7 @@ pub(super) fn table(standbys: &[VolumeStandby]) -> String {
             standby.spec.claims.len().to_string(),
             match status.phase {
                 Phase::Pending => format!("Pending {}%", status.percent),
+                Phase::Following if status.is_final => String::from("Following, final"),
                 phase => format!("{phase:?}"),
             },
             or_dash(status.instant),
@@ -54,6 +55,7 @@ pub(super) fn list(standbys: &[VolumeStandby]) -> Value {
             "state": status.phase,
             "instant": status.instant,
             "lag_seconds": lag_seconds(standby),
+            "final": status.is_final,
             "earliest": status.earliest_time,
             "reason": (!status.reason.is_empty()).then_some(&status.reason),
             "message": (!status.message.is_empty()).then_some(&status.message),

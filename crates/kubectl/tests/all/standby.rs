@@ -158,3 +158,15 @@ async fn a_promotion_fails_with_a_stale_instant_a_lost_claim_or_another_time() {
     site.patch("shop", json!({"spec": {"time": "2021-01-01T00:00:00Z"}, "status": {"reason": ""}}));
     assert_has(&site.run("promote db --to 2021-01-01T00:00:00Z").await.unwrap_err(), &["which is after 2021"]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_planned_promotion_waits_for_the_final_state() {
+    let site = Site::new().await;
+    assert_has(&site.run("promote db --planned --yes --timeout 10s").await.unwrap_err(), &["final state"]);
+    assert!(!site.standby("shop").spec.promote);
+    site.patch("shop", json!({"status": {"final": true}}));
+    let shown = site.run("promote db --planned --yes").await.unwrap();
+    assert_has(&shown, &["Following, final", "Promoted"]);
+    assert!(!shown.contains("still seems to be writing"));
+    assert_has(&site.run("switchover typo").await.unwrap_err(), &["no VolumeSchedule typo"]);
+}

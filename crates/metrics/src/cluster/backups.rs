@@ -3,7 +3,9 @@
 use std::collections::{BTreeMap, HashSet};
 
 use ballast_api::k8s::backup::SCHEDULE;
-use ballast_api::k8s::backup::extended::{INTACT, VolumeBackup, VolumeBackupLocation, VolumeRestore, VolumeSchedule};
+use ballast_api::k8s::backup::extended::{
+    INTACT, Traffic, VolumeBackup, VolumeBackupLocation, VolumeRestore, VolumeSchedule,
+};
 use ballast_api::k8s::standby::{Phase, VolumeStandby};
 use k8s_openapi::jiff::Timestamp;
 use kube::ResourceExt;
@@ -118,6 +120,29 @@ pub(crate) fn schedules(samples: &mut Samples, schedules: &Objects<VolumeSchedul
             .one_of("ballast_schedule_phase", "1 for the VolumeSchedule's phase.", ("phase", &phases), phase)
             .set("ballast_schedule_next_timestamp_seconds", "When an active schedule runs next.", next)
             .set("ballast_schedule_continuous_lag_seconds", "Age of the newest state that was uploaded.", behind);
+        let continuous = status.and_then(|status| status.continuous.as_ref()).filter(|_| is_shipping);
+        for upload in continuous.iter().flat_map(|continuous| &continuous.uploads) {
+            let (name, first) = (schedule.name_any(), upload.claims.first().map_or("", String::as_str));
+            let labels = [("schedule", &*name), ("pvc_namespace", namespace(&**schedule)), ("pvc", first)];
+            let help = "Space in one replica of each shipped volume that only snapshots hold.";
+            samples.with(&labels).set("ballast_schedule_snapshot_bytes", help, upload.snapshot_bytes);
+            let names = ["ballast_schedule_requests_total", "ballast_schedule_transferred_bytes_total"];
+            traffic(samples, &labels, names, &upload.traffic);
+        }
+    }
+}
+
+fn traffic(
+    samples: &mut Samples,
+    labels: &[(&'static str, &str)],
+    [requests, bytes]: [&'static str; 2],
+    used: &Traffic,
+) {
+    for (operation, count) in [("put", used.puts), ("get", used.gets), ("list", used.lists), ("delete", used.deletes)] {
+        samples.with(labels).and(&[("operation", operation)]).set(requests, "Requests to the location.", count);
+    }
+    for (direction, count) in [("upload", used.uploaded_bytes), ("download", used.downloaded_bytes)] {
+        samples.with(labels).and(&[("direction", direction)]).set(bytes, "Bytes to or from the location.", count);
     }
 }
 
@@ -140,6 +165,15 @@ pub(crate) fn standbys(samples: &mut Samples, standbys: &Objects<VolumeStandby>,
         series
             .set("ballast_standby_lag_seconds", "Age of the state that the PVCs show.", lag(&**standby, instant, now))
             .set("ballast_standby_max_lag_seconds", "A larger lag raises an alert.", limit);
+        if let Some(used) = status.and_then(|status| status.traffic.as_ref()) {
+            let labels = [("standby", &*standby.name_any()), ("pvc_namespace", namespace(&**standby))];
+            traffic(
+                samples,
+                &labels,
+                ["ballast_standby_requests_total", "ballast_standby_transferred_bytes_total"],
+                used,
+            );
+        }
     }
 }
 

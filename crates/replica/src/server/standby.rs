@@ -10,7 +10,7 @@ use ballast_api::control::{
     TakePausedRequest,
 };
 use ballast_api::standby::{MAX_POINTS, MAX_SNAPSHOTS, STATE_MARKER, is_internal};
-use ballast_api::{SnapshotId, VolumeId};
+use ballast_api::{BlockCount, SnapshotId, VolumeId};
 use ballast_rpc::tls::{Caller, Role};
 use tonic::{Request, Response, Status};
 
@@ -107,7 +107,9 @@ impl StandbySnapshots for StandbyService {
         view.incomplete = member.view().is_incomplete();
         view.epoch = member.view().epoch().0;
         view.blocks = member.blocks().0;
-        view.mapped_blocks = member.store().usage().mapped;
+        let usage = member.store().usage();
+        view.mapped_blocks = usage.mapped;
+        view.snapshot_bytes = BlockCount(usage.snapshots).bytes();
         view.window_s = member.view().policy().map_or(0, |policy| policy.window);
         view.rebuilding = rebuild != Rebuild::None;
         view.rebuild_outrun = rebuild == Rebuild::Outrun;

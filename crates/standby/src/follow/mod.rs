@@ -4,6 +4,7 @@ mod behind;
 mod planner;
 mod route;
 mod step;
+mod wake;
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -11,11 +12,12 @@ use std::time::Duration;
 use ballast_api::VolumeId;
 use ballast_backup::internal::Hold;
 use ballast_backup::{Repository, Settings};
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 pub use self::behind::newer_state;
 use self::planner::{Plan, Planner};
 use self::route::Route;
+pub use self::wake::catch_up;
 use crate::catalog::Origin;
 use crate::error::{Cause, Error, Problem, Result};
 use crate::group::{Group, is_blank};
@@ -23,6 +25,10 @@ use crate::state::{PassedRuns, State, current};
 use crate::status::states;
 use crate::time::{backoff, with_store_timeout};
 use crate::volume::{Volume, views};
+
+/// Times in polls. After the first without a change, the follower looks at the repository only once in the second.
+const IDLE_AFTER: u32 = 300;
+const IDLE_POLL: u32 = 60;
 
 /// How to follow.
 #[derive(Clone, Debug)]
@@ -32,6 +38,7 @@ pub struct FollowOptions {
     /// state that the standby had is kept too.
     pub until_ms: Option<u64>,
     /// The pause between two looks at a journal. Backups are listed every tenth time. The default is a second.
+    /// After 300 pauses without a change, the pause is 60 times as long.
     pub poll: Duration,
 }
 
@@ -50,8 +57,8 @@ pub async fn follow(settings: &Settings, members: Vec<(Volume, Origin)>, options
     let (volumes, origins) = members.into_iter().unzip();
     let planner = Planner::new(origins, options.poll, options.until_ms);
     let hold = Hold::default();
-    let mut follower =
-        Follower { settings: with_store_timeout(settings), volumes, options, planner, hold, failures: 0 };
+    let (changed_at, own) = (Instant::now(), with_store_timeout(settings));
+    let mut follower = Follower { settings: own, volumes, options, planner, hold, changed_at, failures: 0 };
     let mut problem = None;
     loop {
         let Err(error) = Box::pin(follower.run(problem.as_ref())).await;
@@ -75,11 +82,17 @@ struct Follower<'a> {
     planner: Planner,
     /// Keeps the journal from expiring, from the start of a checkpoint's download until the standby has caught up.
     hold: Hold,
+    /// When it last started, applied a change or was woken.
+    changed_at: Instant,
     /// Since the last success.
     failures: u32,
 }
 
 impl Follower<'_> {
+    fn is_idle(&self) -> bool {
+        self.changed_at.elapsed() >= self.options.poll * IDLE_AFTER
+    }
+
     /// `problem` has ended the previous run.
     async fn run(&mut self, problem: Option<&Problem>) -> Result<Infallible> {
         let mut group = self.open(problem).await?;
@@ -88,7 +101,7 @@ impl Follower<'_> {
         }
         let repository = Repository::open(&self.settings).await?;
         loop {
-            let plan = self.planner.next(&repository, group.states()).await?;
+            let plan = self.planner.next(&repository, group.states(), self.is_idle()).await?;
             let earliest_ms = self.planner.earliest_ms;
             if group.states()[0].earliest_ms != earliest_ms {
                 group.update(|_, state| state.earliest_ms = earliest_ms).await?;
@@ -111,10 +124,19 @@ impl Follower<'_> {
                 repository.hold(&mut self.hold, &leg.source).await?;
             }
         }
-        step::apply(group, repository, &self.planner.catalog, route).await?;
+        step::apply(group, repository, &self.planner.catalog, route, &self.settings).await?;
+        if route.has_changes() {
+            self.changed_at = Instant::now();
+        }
+        if route.backup().is_some() || !route.is_at_end {
+            return Ok(());
+        }
         // Beside a busy source, the follower may never have to wait.
-        if route.backup().is_none() && route.is_at_end {
-            self.hold.release().await;
+        self.hold.release().await;
+        if self.is_idle() {
+            self.wait(group, None).await?;
+        } else if group.states()[0].is_idle {
+            group.update(|_, state| state.is_idle = false).await?;
         }
         Ok(())
     }
@@ -134,17 +156,28 @@ impl Follower<'_> {
         group.update(|index, state| state.passed = Some(all[index].clone())).await
     }
 
-    async fn wait(&self, group: &mut Group, problem: Option<Problem>) -> Result<()> {
-        let until_ms = self.options.until_ms;
+    async fn wait(&mut self, group: &mut Group, problem: Option<Problem>) -> Result<()> {
+        let (until_ms, is_idle, traffic) = (self.options.until_ms, self.is_idle(), self.settings.traffic());
         let has_arrived = until_ms.is_some() && problem.is_none() && current(group.states(), until_ms).is_some();
-        if group.states().iter().any(|state| state.problem != problem || state.has_arrived != has_arrived) {
+        let is_shown =
+            |state: &State| (&state.problem, state.has_arrived, state.is_idle) == (&problem, has_arrived, is_idle);
+        if is_idle || !group.states().iter().all(is_shown) {
             let note = |_, state: &mut State| {
                 state.problem.clone_from(&problem);
                 state.has_arrived = has_arrived;
+                state.is_idle = is_idle;
+                state.traffic = traffic;
             };
             group.update(note).await?;
         }
-        sleep(self.options.poll).await;
+        for _ in 0..if is_idle { IDLE_POLL } else { 1 } {
+            sleep(self.options.poll).await;
+            if is_idle && wake::clear(&self.volumes[0]).await? {
+                self.changed_at = Instant::now();
+                self.planner.list_again();
+                break;
+            }
+        }
         Ok(())
     }
 
@@ -162,6 +195,8 @@ impl Follower<'_> {
             state.has_arrived &= state.until_ms == self.options.until_ms;
             state.until_ms = self.options.until_ms;
             state.problem = problem.cloned();
+            state.is_idle = false;
+            state.traffic = self.settings.traffic();
         };
         group.update(begin).await?;
         group.prune(problem.is_none_or(|problem| problem.cause != Cause::PoolFull)).await?;

@@ -15,6 +15,9 @@ use crate::time::{is_in_future, is_suspect};
 
 /// Times in polls, so that a test can shorten them together.
 const LIST_EVERY: u32 = 10;
+const LIST_IDLE_EVERY: u32 = 120;
+/// An idle source writes a segment in less than this.
+const IDLE_SEGMENT_WITHIN: u32 = 360;
 const RETRY_DAMAGE_AFTER: u32 = 300;
 /// For this long after a journal's last segment, a scheduled backup does not make the standby leave it.
 const PREFER_JOURNAL_FOR: u32 = 30;
@@ -29,6 +32,8 @@ pub(super) struct Planner {
     pub(super) catalog: Catalog,
     listed: Option<Instant>,
     last_segment: Option<Instant>,
+    /// Nothing has changed for a while, so the source writes segments only rarely.
+    is_idle: bool,
     damaged: HashMap<Start, (Instant, Problem)>,
     /// Since damage in a journal, segments are applied singly, so that all before it count.
     singly_since: Option<Instant>,
@@ -52,6 +57,7 @@ impl Planner {
             catalog: Catalog::default(),
             listed: None,
             last_segment: None,
+            is_idle: false,
             damaged: HashMap::new(),
             singly_since: None,
             misdated: None,
@@ -72,17 +78,28 @@ impl Planner {
         if matches!(error, Error::Repository(ballast_backup::Error::NameTaken(_))) {
             self.catalog = Catalog::default();
         }
+        self.list_again();
+    }
+
+    pub(super) fn list_again(&mut self) {
         self.listed = None;
     }
 
+    /// Whether the journal has advanced within this many polls, or as recently as that of an idle source does.
+    fn has_advanced_within(&self, polls: u32) -> bool {
+        let polls = if self.is_idle { IDLE_SEGMENT_WITHIN } else { polls };
+        self.last_segment.is_some_and(|at| at.elapsed() < self.poll * polls)
+    }
+
     /// The next route, or else what keeps the standby from a newer state.
-    pub(super) async fn next(&mut self, repository: &Repository, states: &[State]) -> Result<Plan> {
-        let poll = self.poll;
+    pub(super) async fn next(&mut self, repository: &Repository, states: &[State], is_idle: bool) -> Result<Plan> {
+        self.is_idle = is_idle;
+        let (poll, list_every) = (self.poll, if is_idle { LIST_IDLE_EVERY } else { LIST_EVERY });
         self.damaged.retain(|_, (since, _)| since.elapsed() < poll * RETRY_DAMAGE_AFTER);
         self.singly_since.take_if(|since| since.elapsed() >= poll * RETRY_DAMAGE_AFTER);
         let origins = pinned(&self.origins, states);
         let (step, mut obstacle) = (current(states, self.until_ms), None);
-        let is_due = self.listed.is_none_or(|at| at.elapsed() >= poll * LIST_EVERY);
+        let is_due = self.listed.is_none_or(|at| at.elapsed() >= poll * list_every);
         if is_due {
             let prefixes: Vec<String> = origins.iter().map(|origin| origin.prefix.clone()).collect();
             self.catalog.refresh(repository, &prefixes).await?;
@@ -92,7 +109,9 @@ impl Planner {
             let is_passed =
                 |set: &&Vec<&BackupInfo>| own.zip(set[0].journal()).is_some_and(|(own, at)| own.includes(at));
             self.passed = sets.iter().rfind(is_passed).map(|set| set.iter().copied().cloned().collect());
-            self.earliest_ms = sets.iter().find(|set| set[0].journal().is_some()).map(|set| set[0].snapshot.taken_ms);
+            let first_ms = sets.iter().find(|set| set[0].journal().is_some()).map(|set| set[0].snapshot.taken_ms);
+            // A standby stays a continuous one, with that limit on its lag, although its checkpoints have expired.
+            self.earliest_ms = first_ms.or(own.and(step).map(|step| step.instant_ms));
         }
         if let Some(Step { position: Some(position), instant_ms, .. }) = step {
             let sources = origins.iter().map(|origin| origin.volume_id.clone().unwrap_or_default()).collect();
@@ -121,7 +140,7 @@ impl Planner {
 
     /// What the shipper has left at the end of a journal that has stalled.
     async fn source_problem(&self, repository: &Repository, position: Option<Position>) -> Result<Option<Problem>> {
-        let has_stalled = self.last_segment.is_none_or(|at| at.elapsed() >= self.poll * LIST_EVERY);
+        let has_stalled = !self.has_advanced_within(LIST_EVERY);
         let Some(position) = position.filter(|_| has_stalled && self.until_ms.is_none()) else { return Ok(None) };
         let message = repository.obstacle(position).await?.map(|text| text.replace(char::is_control, " "));
         Ok(message.map(|message| Problem::from(&Error::SourceFailing(message))))
@@ -177,8 +196,7 @@ impl Planner {
             obstacle.get_or_insert_with(|| Problem::from(&Error::Clock(step.instant_ms)));
         }
         let is_passed = |route: &Route| position.zip(route.position).is_some_and(|(own, other)| own.includes(other));
-        let prefers_journal = self.until_ms.is_none()
-            && self.last_segment.is_some_and(|at| at.elapsed() < self.poll * PREFER_JOURNAL_FOR);
+        let prefers_journal = self.until_ms.is_none() && self.has_advanced_within(PREFER_JOURNAL_FOR);
         let is_newer = |route: &Route| route.succeeds(ended) || (Some(route.instant_ms) > reached && !is_passed(route));
         let (mut newer, mut older): (Vec<Route>, Vec<Route>) = routes.into_iter().partition(is_newer);
         // An interrupted download comes first, or newer backups could keep it from ever finishing.
@@ -245,14 +263,31 @@ impl Planner {
         if is_suspect(step.instant_ms) {
             return Some(Error::Clock(step.instant_ms));
         }
-        origins.iter().find_map(|origin| {
-            let newest = &self.catalog.named(origin).pop()?.snapshot;
-            if is_in_future(newest.taken_ms) {
-                return Some(Error::Clock(newest.taken_ms));
-            }
-            let is_replaced = newest.taken_ms > step.instant_ms && origin.volume_id.as_ref() != Some(&newest.volume_id);
-            is_replaced.then(|| Error::SourceReplaced(origin.title.clone()))
-        })
+        origins
+            .iter()
+            .find_map(|origin| {
+                let newest = &self.catalog.named(origin).pop()?.snapshot;
+                if is_in_future(newest.taken_ms) {
+                    return Some(Error::Clock(newest.taken_ms));
+                }
+                let is_replaced =
+                    newest.taken_ms > step.instant_ms && origin.volume_id.as_ref() != Some(&newest.volume_id);
+                is_replaced.then(|| Error::SourceReplaced(origin.title.clone()))
+            })
+            .or_else(|| self.regrouped(origins, step))
+    }
+
+    /// Call it when no route exists. A member's newer journal then lacks some of the others.
+    fn regrouped(&self, origins: &[Origin], step: &Step) -> Option<Error> {
+        let own = step.position.filter(|_| origins.len() > 1)?;
+        let has_left = |origin: &&Origin| {
+            let newest = self.catalog.latest(std::slice::from_ref(origin)).map(|set| Route::to_backups(&set));
+            newest.is_ok_and(|route| {
+                let is_other_journal = route.position.is_some_and(|other| other.suffix() != own.suffix());
+                is_other_journal && (route.succeeds(Some(own)) || route.instant_ms > step.instant_ms)
+            })
+        };
+        origins.iter().find(has_left).map(|origin| Error::Regrouped(origin.title.clone()))
     }
 }
 

@@ -42,6 +42,8 @@ pub(super) struct Route {
     pub(super) is_cut: bool,
     /// The journal had no further segment.
     pub(super) is_at_end: bool,
+    /// See [`Segment::is_final`].
+    pub(super) is_final: bool,
 }
 
 impl Route {
@@ -59,6 +61,7 @@ impl Route {
             position: set[0].journal(),
             is_cut: false,
             is_at_end: false,
+            is_final: false,
         }
     }
 
@@ -71,6 +74,7 @@ impl Route {
             position: Some(position),
             is_cut: false,
             is_at_end: false,
+            is_final: false,
         }
     }
 
@@ -86,6 +90,10 @@ impl Route {
 
     pub(super) fn has_increments(&self) -> bool {
         self.legs.iter().any(|leg| !leg.increments.is_empty())
+    }
+
+    pub(super) fn has_changes(&self) -> bool {
+        self.backup().is_some() || self.legs.iter().flat_map(|leg| &leg.increments).any(|it| !it.is_empty())
     }
 
     /// Adds up to `limit` segments. It ends at the first checkpoint after `newer_than`, which so becomes an anchor.
@@ -128,6 +136,7 @@ impl Route {
             }
             self.instant_ms = segment.taken_ms;
             self.position = Some(segment.position);
+            self.is_final = segment.is_final;
             return Ok(true);
         };
         // The seconds of different volumes do not show one instant, so a group ends between segments.
@@ -141,6 +150,7 @@ impl Route {
                 leg.backed_up = None;
                 self.instant_ms = instant_ms;
                 self.is_cut = true;
+                self.is_final = false;
             }
         }
         Ok(false)

@@ -9,13 +9,15 @@ use std::sync::atomic::{AtomicU8, Ordering};
 
 use ballast_api::SnapshotId;
 use ballast_backup::volume::Checkpoint;
-use ballast_backup::{BackupInfo, Lineage, Progress, Repository, Runs};
+use ballast_backup::{BackupInfo, Lineage, Progress, Repository, Runs, Settings};
+use ballast_backup_volume::Error as CopyError;
 use futures_util::future::try_join_all;
 
 use super::route::Route;
 use crate::catalog::Catalog;
 use crate::error::{Error, Result};
 use crate::group::Group;
+use crate::seed::{self, PROMOTED_LABEL};
 use crate::state::{Download, Key, STEPS, State, Step, current};
 use crate::time::now_ms;
 use crate::volume::views;
@@ -23,7 +25,13 @@ use crate::volume::views;
 /// Bounds the memory for downloads.
 const VOLUMES_AT_ONCE: usize = 4;
 
-pub(super) async fn apply(group: &mut Group, repository: &Repository, catalog: &Catalog, route: &Route) -> Result<()> {
+pub(super) async fn apply(
+    group: &mut Group,
+    repository: &Repository,
+    catalog: &Catalog,
+    route: &Route,
+    settings: &Settings,
+) -> Result<()> {
     let short = route.legs.iter().zip(&group.writers).find(|(leg, writer)| leg.size() > writer.size());
     if let Some(needed) = short.map(|(leg, _)| leg.size()) {
         group.update(|index, state| state.needed_bytes = route.legs[index].size()).await?;
@@ -66,12 +74,14 @@ pub(super) async fn apply(group: &mut Group, repository: &Repository, catalog: &
             lineage: None,
             position: if route.is_cut { None } else { route.position },
             is_rewound,
+            is_final: route.is_final,
         }));
         state.source = Some(leg.source.clone());
         state.clean = state.steps.last().map(|step| step.key);
         state.applied_ms = now_ms();
         state.download = None;
         state.problem = None;
+        state.traffic = settings.traffic();
     };
     group.update(commit).await?;
     group.prune(true).await
@@ -87,6 +97,7 @@ fn spare_step(backup: &BackupInfo, snapshot: SnapshotId, lineage: Lineage) -> St
         lineage: Some(lineage),
         position: backup.journal(),
         is_rewound: true,
+        is_final: false,
     }
 }
 
@@ -126,7 +137,10 @@ impl Transfer<'_> {
                 // A block that was written and trimmed again since those runs may be in none of the later ones.
                 writer.erase_gaps(self.repository, backup).await?;
             } else {
-                self.download(backup).await?;
+                match Box::pin(self.copy_seed(backup, &runs)).await? {
+                    Some(base) => self.repository.advance(base, &runs, writer).await?,
+                    None => self.download(backup).await?,
+                }
                 if route.has_increments() {
                     // An interruption of the replay must not repeat the download.
                     let mut state = State { download: None, source: Some(leg.source.clone()), ..self.state().clone() };
@@ -173,6 +187,32 @@ impl Transfer<'_> {
         let own = step.position.filter(|own| own.includes(passed.position))?;
         let base = passed.prefixes.iter().rfind(|prefix| runs.extends(**prefix))?;
         backup.journal()?.includes(own).then_some((step, *base))
+    }
+
+    /// Makes a new standby equal to the promoted state that `runs` extend, if its seed has that state.
+    async fn copy_seed(&self, backup: &BackupInfo, runs: &Runs) -> Result<Option<Lineage>> {
+        let is_new = self.state().steps.is_empty() && self.state().download.is_none();
+        let Some(volume) = self.group.volumes[self.index].seed.as_deref().filter(|_| is_new) else { return Ok(None) };
+        let mut own = self.catalog.backups().filter(|other| other.snapshot.volume_id == backup.snapshot.volume_id);
+        let unused = |reason: &str| {
+            tracing::warn!(seed = %volume.id, reason, "the seed cannot be used, so the whole volume is downloaded");
+            Ok(None)
+        };
+        let Some((promoted, digest)) = own.find_map(|it| Some((it, it.labels.get(PROMOTED_LABEL)?))) else {
+            return unused("the repository has no backup of a planned promotion");
+        };
+        let base = match self.repository.runs(promoted).await {
+            Ok(base) if runs.extends(base.lineage()) => base.lineage(),
+            Err(error) if error.is_transient() => return Err(error.into()),
+            Ok(_) | Err(_) => return unused("the newer backups do not build on that of the promotion"),
+        };
+        match seed::copy(volume, &self.group.writers[self.index]).await {
+            Ok(found) if found == *digest => Ok(Some(base)),
+            Ok(_) => unused("its content is not the promoted state"),
+            // Writes may still be in flight.
+            Err(error @ (Error::PoolFull | Error::Copy(CopyError::Volume(_)))) => Err(error),
+            Err(error) => unused(&error.to_string()),
+        }
     }
 
     /// Any other write makes a download's checkpoint wrong.

@@ -16,6 +16,8 @@ pub(super) struct Capture {
     pub(super) snapshots: Vec<SnapshotId>,
     /// The longest rewind window of the volumes, in seconds.
     pub(super) window_s: u32,
+    /// The sum of their sizes, which only grow.
+    pub(super) blocks: u64,
 }
 
 /// Starts the names of the snapshots of the continuous backup with this stream.
@@ -62,7 +64,8 @@ pub(super) async fn take(volumes: &[Volume], prefix: &str, position: Position) -
             return Err(Error::Incomplete(volume.id));
         }
     }
-    Ok(Capture { position, snapshots, window_s: before.iter().map(|view| view.window_s).max().unwrap_or(0) })
+    let window_s = before.iter().map(|view| view.window_s).max().unwrap_or(0);
+    Ok(Capture { position, snapshots, window_s, blocks: before.iter().map(|view| view.blocks).sum() })
 }
 
 /// The newest capture that is whole and includes one of `wanted`.
@@ -71,7 +74,7 @@ pub(super) async fn find(volumes: &[Volume], prefix: &str, wanted: &[SnapshotId]
     Ok(snapshots(&views[0], prefix).into_iter().rev().find_map(|(_, name)| {
         let ids = views.iter().map(|view| select(view, prefix, |_, other| other == name).pop());
         let snapshots = ids.collect::<Option<Vec<_>>>().filter(|ids| ids.iter().any(|id| wanted.contains(id)))?;
-        Some(Capture { position: position_of(name)?, snapshots, window_s: 0 })
+        Some(Capture { position: position_of(name)?, snapshots, window_s: 0, blocks: 0 })
     }))
 }
 

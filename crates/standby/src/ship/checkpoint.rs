@@ -5,9 +5,11 @@ use std::collections::BTreeMap;
 use ballast_api::SnapshotId;
 use ballast_backup::volume::Source as _;
 use ballast_backup::{BackupInfo, BackupName, CreateRequest, JOURNAL_LABEL, Repository};
+use ballast_backup_volume::PoolSource;
 
 use super::capture::{Capture, prefix};
 use super::lineage::Lineage;
+use super::promoted;
 use crate::ancestry::{ANCESTRY_LABEL, Ancestry};
 use crate::catalog::Catalog;
 use crate::error::{Error, Result};
@@ -37,6 +39,18 @@ impl Shipment {
     /// A shipment without labels.
     pub fn new(volume: Volume, prefix: String) -> Self {
         Self { volume, prefix, labels: BTreeMap::new(), volume_name: None }
+    }
+
+    pub(super) async fn source(&self, snapshot: SnapshotId) -> Result<PoolSource> {
+        let source = self.volume.source(snapshot).await?;
+        Ok(match &self.volume_name {
+            Some(name) => source.with_volume_name(name.clone()),
+            None => source,
+        })
+    }
+
+    pub(super) fn name(&self, instant_ms: u64, suffix: &str) -> Result<BackupName> {
+        Ok(format!("{}{}{suffix}", self.prefix, timestamp(instant_ms).strftime("%Y%m%d-%H%M%S")).parse()?)
     }
 }
 
@@ -105,14 +119,9 @@ impl Checkpoints<'_> {
     pub(super) async fn create(&self, capture: &Capture, lineages: &[Lineage]) -> Result<u64> {
         let mut instant_ms = 0;
         for ((shipment, snapshot), lineage) in self.shipments.iter().zip(&capture.snapshots).zip(lineages) {
-            let mut source = shipment.volume.source(*snapshot).await?;
-            if let Some(name) = &shipment.volume_name {
-                source = source.with_volume_name(name.clone());
-            }
+            let source = shipment.source(*snapshot).await?;
             instant_ms = source.info().taken_ms;
-            let time = timestamp(instant_ms).strftime("%Y%m%d-%H%M%S").to_string();
-            let mut request =
-                CreateRequest::new([&*shipment.prefix, &time, &capture.position.suffix()].concat().parse()?);
+            let mut request = CreateRequest::new(shipment.name(instant_ms, &capture.position.suffix())?);
             request.labels.clone_from(&shipment.labels);
             request.labels.insert(JOURNAL_LABEL.to_owned(), capture.position.to_string());
             request.labels.insert(STREAM_LABEL.to_owned(), self.stream.to_owned());
@@ -132,7 +141,8 @@ impl Checkpoints<'_> {
         let lists = Vec::from_iter(self.shipments.iter().map(|shipment| self.of(&catalog, &shipment.volume)));
         let mut old = Vec::new();
         for (kept, list) in last_whole(&lists, newest_ms.saturating_sub(history_ms)).into_iter().zip(&lists) {
-            let older = list.iter().filter(|backup| precedes(backup, kept));
+            let older = list.iter().copied().filter(|backup| precedes(backup, kept));
+            let older = older.chain(catalog.backups().filter(|backup| promoted::has_expired(backup, kept)));
             let older: Vec<BackupName> = older.map(|backup| backup.name.clone()).collect();
             if !older.is_empty() {
                 let verified = Box::pin(self.repository.verify_successor(&kept.name, &older)).await;
@@ -142,7 +152,7 @@ impl Checkpoints<'_> {
         }
         let mut may_be_blocked = !catalog.damaged().is_empty();
         for name in old {
-            may_be_blocked |= Box::pin(self.repository.delete(&name, &|_| {})).await?.deferred.is_some();
+            may_be_blocked |= Box::pin(self.repository.expire(&name)).await?.deferred.is_some();
         }
         if may_be_blocked {
             self.repository.check_manifests().await?;

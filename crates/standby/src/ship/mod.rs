@@ -5,74 +5,36 @@
 mod capture;
 mod checkpoint;
 mod lineage;
+mod options;
+mod pace;
+mod promoted;
 mod segment;
 
 use std::convert::Infallible;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use ballast_backup::{Position, Repository, Settings};
-use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep_until, timeout};
 
 use self::capture::Capture;
 pub use self::capture::{has_shipped, prefix as stream_prefix, retain_streams};
 use self::checkpoint::Checkpoints;
 pub use self::checkpoint::Shipment;
 use self::lineage::Lineage;
+pub use self::options::{Control, Report, ShipOptions};
+use self::pace::Pace;
+use self::segment::Marks;
 use crate::error::{Cause, Error, Problem, Result};
 use crate::time::{backoff, now_ms, with_store_timeout};
 use crate::volume::{Volume, select, views};
 
-/// The history of volumes without a rewind window.
-const DEFAULT_HISTORY: Duration = Duration::from_secs(15 * 60);
-const MIN_CHECKPOINT_INTERVAL: Duration = Duration::from_secs(60);
-const MAX_CHECKPOINT_INTERVAL: Duration = Duration::from_secs(15 * 60);
 /// After this many failures of one upload, the run ends and the repository is opened again.
 const ATTEMPTS: u32 = 8;
-
-/// How to ship.
-#[derive(Clone, Debug)]
-#[non_exhaustive]
-pub struct ShipOptions {
-    /// Tells this continuous backup from others of the same volume. It must stay the same across restarts.
-    pub stream: String,
-    /// The time between segments. The default is 5 s.
-    pub interval: Duration,
-    /// The default is a quarter of the history, within 1 to 15 minutes. It must exceed a second.
-    pub checkpoint_interval: Option<Duration>,
-    /// How far back a standby can be rewound. The default is the longest rewind window, or else 15 minutes.
-    pub history: Option<Duration>,
-}
-
-impl ShipOptions {
-    /// The defaults.
-    pub fn new(stream: String) -> Self {
-        Self { stream, interval: Duration::from_secs(5), checkpoint_interval: None, history: None }
-    }
-
-    fn history(&self, capture: &Capture) -> Duration {
-        let window = (capture.window_s > 0).then(|| Duration::from_secs(capture.window_s.into()));
-        self.history.or(window).unwrap_or(DEFAULT_HISTORY)
-    }
-
-    fn checkpoint_interval(&self, capture: &Capture) -> Duration {
-        let default = (self.history(capture) / 4).clamp(MIN_CHECKPOINT_INTERVAL, MAX_CHECKPOINT_INTERVAL);
-        self.checkpoint_interval.unwrap_or(default)
-    }
-}
-
-/// The progress of a continuous backup.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-#[non_exhaustive]
-pub struct Report {
-    /// The newest instant that this process has stored, in milliseconds since 1970.
-    pub instant_ms: Option<u64>,
-    /// Why the last upload failed, or else why old checkpoints cannot be deleted.
-    pub problem: Option<Problem>,
-}
+/// A report does not wait longer for the pools.
+const USAGE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Backs the volumes up as a group until it is dropped, and creates the repository if there is none. `on_report` is
 /// called after each upload and each failure. It returns only an error with the cause [`Cause::Refused`].
@@ -82,18 +44,18 @@ pub async fn ship(
     options: &ShipOptions,
     on_report: &(dyn Fn(&Report) + Sync),
 ) -> Error {
-    let (_never, stop) = watch::channel(false);
-    let result = ship_until(settings, shipments, options, on_report, stop).await;
+    let (_never, control) = watch::channel(Control::default());
+    let result = ship_until(settings, shipments, options, on_report, control).await;
     result.expect_err("only a stop ends the shipper without an error")
 }
 
-/// Like [`ship`], until `stop` is set. It then returns once all earlier writes are stored, or with the next error.
+/// Like [`ship`], until [`Control::stop`] is set.
 pub async fn ship_until(
     settings: &Settings,
     shipments: &[Shipment],
     options: &ShipOptions,
     on_report: &(dyn Fn(&Report) + Sync),
-    stop: watch::Receiver<bool>,
+    control: watch::Receiver<Control>,
 ) -> Result<(), Error> {
     let shipper = Shipper {
         settings: with_store_timeout(settings),
@@ -104,7 +66,8 @@ pub async fn ship_until(
         on_report,
         progress: watch::Sender::new(Report::default()),
         end: Mutex::default(),
-        stop,
+        control,
+        was_written: AtomicBool::new(false),
     };
     let mut failures = 0;
     loop {
@@ -128,7 +91,9 @@ struct Shipper<'a> {
     /// The newest stored instant, and why the last expiry has failed.
     progress: watch::Sender<Report>,
     end: Mutex<Option<JournalEnd>>,
-    stop: watch::Receiver<bool>,
+    control: watch::Receiver<Control>,
+    /// A volume has changed although it was said to be unused.
+    was_written: AtomicBool,
 }
 
 /// Where a standby that is up to date waits.
@@ -145,15 +110,15 @@ struct Bases {
 }
 
 impl Shipper<'_> {
-    fn is_stopping(&self) -> bool {
-        *self.stop.borrow()
+    fn control(&self) -> Control {
+        *self.control.borrow()
     }
 
     async fn wait(&self, until: Instant) {
-        let mut stop = self.stop.clone();
+        let mut control = self.control.clone();
         tokio::select! {
             () = sleep_until(until) => {}
-            true = async { stop.wait_for(|is_set| *is_set).await.is_ok() } => {}
+            true = async { control.wait_for(|control| control.stop).await.is_ok() } => {}
         }
     }
 
@@ -162,21 +127,31 @@ impl Shipper<'_> {
         *self.end.lock().unwrap_or_else(PoisonError::into_inner) = Some(end);
     }
 
-    fn stored(&self, repository: &Repository, position: Position, instant_ms: u64) {
+    async fn stored(&self, repository: &Repository, position: Position, instant_ms: u64, is_final: bool) {
         self.note_end(repository, position);
-        self.progress.send_modify(|report| report.instant_ms = Some(instant_ms));
-        (self.on_report)(&self.progress.borrow());
+        self.progress.send_modify(|report| (report.instant_ms, report.is_final) = (Some(instant_ms), is_final));
+        self.report(None).await;
+    }
+
+    async fn report(&self, failure: Option<&Problem>) {
+        if let Ok(Ok(views)) = timeout(USAGE_TIMEOUT, views(&self.volumes)).await {
+            self.progress.send_modify(|report| report.snapshot_bytes = views.iter().map(|it| it.snapshot_bytes).sum());
+        }
+        let mut report = self.progress.borrow().clone();
+        report.problem = failure.cloned().or(report.problem);
+        report.is_final &= !self.was_written.load(Ordering::Relaxed);
+        report.traffic = self.settings.traffic();
+        (self.on_report)(&report);
     }
 
     /// Reports the error, and waits for the next attempt. After a stop there is none.
     async fn failed(&self, error: Error, failures: u32) -> Result<()> {
-        if self.is_stopping() {
+        if self.control().stop {
             return Err(error);
         }
         let problem = Problem::redacted(&error, &self.settings);
         tracing::warn!(error = problem.message, "the continuous backup cannot advance");
-        let instant_ms = self.progress.borrow().instant_ms;
-        (self.on_report)(&Report { instant_ms, problem: Some(problem.clone()) });
+        self.report(Some(&problem)).await;
         if matches!(problem.cause, Cause::VolumeUnavailable | Cause::Paused) {
             self.tell_standbys(&problem).await;
         }
@@ -191,8 +166,7 @@ impl Shipper<'_> {
         let end = self.end.lock().unwrap_or_else(PoisonError::into_inner).as_mut().and_then(first);
         let Some((repository, position)) = end else { return };
         let post = async {
-            // Writes to a directory succeed even while its file system is unmounted.
-            repository.check_key().await?;
+            repository.check_mounted().await?;
             repository.post_obstacle(position, &problem.message).await
         };
         if let Err(error) = post.await {
@@ -210,16 +184,23 @@ impl Shipper<'_> {
         let checkpoints =
             Checkpoints { repository: &repository, shipments: self.shipments, stream: &self.options.stream };
         let lineages = Box::pin(self.recover(&checkpoints)).await?;
-        let (started, is_last) = (Instant::now(), self.is_stopping());
+        for shipment in self.shipments {
+            Box::pin(promoted::back_up(&repository, shipment)).await?;
+        }
+        let (started, control) = (Instant::now(), self.control());
         let first = capture::take(&self.volumes, &self.prefix, Position::start()).await?;
         let instant_ms = checkpoints.create(&first, &lineages).await?;
-        self.stored(&repository, first.position, instant_ms);
-        if is_last {
+        self.stored(&repository, first.position, instant_ms, false).await;
+        for shipment in self.shipments {
+            promoted::release(shipment).await?;
+        }
+        // Only a segment can be final.
+        if control.stop && !control.is_unused {
             return Ok(());
         }
         let bases = watch::Sender::new(Bases { complete: first.clone(), pending: None });
         tokio::select! {
-            result = Box::pin(self.write_segments(&repository, first, &bases)) => result,
+            result = Box::pin(self.write_segments(&repository, (first, control), &bases)) => result,
             Err(error) = Box::pin(self.write_checkpoints(&checkpoints, &lineages, (started, instant_ms), &bases)) => {
                 Err(error)
             }
@@ -239,7 +220,7 @@ impl Shipper<'_> {
         let (mut complete, unfinished) = checkpoints.known().await?;
         if let Some(interrupted) = capture::find(&self.volumes, &self.prefix, &unfinished).await? {
             match self.checkpoint(checkpoints, &lineages, &interrupted).await {
-                Ok(instant_ms) => self.stored(repository, interrupted.position, instant_ms),
+                Ok(instant_ms) => self.stored(repository, interrupted.position, instant_ms, false).await,
                 Err(Error::Repository(error)) if error.is_transient() => return Err(error.into()),
                 Err(error @ Error::Pools { .. }) => return Err(error),
                 // The next snapshot may lack the block that cannot be read.
@@ -270,16 +251,17 @@ impl Shipper<'_> {
         }
     }
 
+    /// `previous` is what the caller had set when the capture `last` began.
     async fn write_segments(
         &self,
         repository: &Repository,
-        mut last: Capture,
+        (mut last, mut previous): (Capture, Control),
         bases: &watch::Sender<Bases>,
     ) -> Result<()> {
-        let (mut captured_at, mut checkpoint_at) = (Instant::now(), Instant::now());
-        let start = last.position;
+        let mut captured_at = Instant::now();
+        let (start, mut pace) = (last.position, Pace::new(self.options.idle_after, captured_at));
         loop {
-            let (next, is_last) = match self.capture_after(&last, bases, captured_at + self.options.interval).await {
+            let (next, control) = match self.capture_after(&last, bases, captured_at + self.options.interval).await {
                 Ok(captured) => captured,
                 Err(error) => {
                     self.failed(error, 0).await?;
@@ -287,50 +269,63 @@ impl Shipper<'_> {
                 }
             };
             captured_at = Instant::now();
-            let is_due = captured_at - checkpoint_at >= self.options.checkpoint_interval(&next);
-            let is_checkpoint = is_due && !is_last && bases.borrow().pending.is_none();
-            for attempt in 1.. {
-                self.check_exist([&last, &next]).await?;
-                match segment::upload(repository, &self.volumes, (&last, &next), is_checkpoint).await {
-                    Ok(instant_ms) => {
-                        // A store that was reverted has a gap, which only a new checkpoint closes.
-                        if last.position != start && matches!(repository.segment(last.position).await, Ok(None)) {
-                            let object = format!("journal/{}", last.position);
-                            return Err(ballast_backup::Error::Missing { object }.into());
-                        }
-                        self.stored(repository, next.position, instant_ms);
-                        break;
-                    }
-                    Err(error) if attempt == ATTEMPTS => return Err(error),
-                    Err(error) => self.failed(error, attempt - 1).await?,
-                }
+            self.check_exist([&last, &next]).await?;
+            // The upload reports the error.
+            let differs = segment::differs(&self.volumes, &last, &next).await.unwrap_or(true);
+            self.was_written.fetch_or(differs && previous.is_unused, Ordering::Relaxed);
+            if differs || control.stop {
+                pace.note_change(captured_at);
             }
-            if is_last {
+            if !pace.is_segment_due(captured_at) {
+                continue;
+            }
+            let needs_repair = self.progress.borrow().problem.as_ref().is_some_and(|it| it.cause == Cause::Damaged);
+            let is_due = pace.is_checkpoint_due(captured_at, self.options.checkpoint_interval(&next), needs_repair);
+            let marks = Marks {
+                is_checkpoint: is_due && !control.stop && bases.borrow().pending.is_none(),
+                is_final: control.is_unused && !self.was_written.load(Ordering::Relaxed),
+            };
+            let instant_ms = self.upload(repository, (&last, &next), marks).await?;
+            segment::check_previous(repository, Some(last.position).filter(|position| *position != start)).await?;
+            self.stored(repository, next.position, instant_ms, marks.is_final).await;
+            if control.stop {
                 return Ok(());
             }
-            if is_checkpoint {
-                checkpoint_at = captured_at;
+            pace.note_upload(captured_at, marks.is_checkpoint);
+            if marks.is_checkpoint {
                 bases.send_modify(|bases| bases.pending = Some(next.clone()));
             }
-            last = next;
+            (last, previous) = (next, control);
         }
     }
 
-    /// Also returns whether the capture began after a stop.
+    async fn upload(&self, repository: &Repository, (last, next): (&Capture, &Capture), marks: Marks) -> Result<u64> {
+        let mut failures = 0;
+        loop {
+            match segment::upload(repository, &self.volumes, (last, next), marks).await {
+                Err(error) if failures + 1 < ATTEMPTS => self.failed(error, failures).await?,
+                result => return result,
+            }
+            self.check_exist([last, next]).await?;
+            failures += 1;
+        }
+    }
+
+    /// Also returns what the caller had set when the capture began.
     async fn capture_after(
         &self,
         last: &Capture,
         bases: &watch::Sender<Bases>,
         at: Instant,
-    ) -> Result<(Capture, bool)> {
+    ) -> Result<(Capture, Control)> {
         let keep: Vec<_> = {
             let bases = bases.borrow();
             [last, &bases.complete].into_iter().chain(&bases.pending).flat_map(|it| it.snapshots.clone()).collect()
         };
         capture::prune(&self.volumes, &self.prefix, &keep, &[]).await?;
         self.wait(at).await;
-        let is_last = self.is_stopping();
-        Ok((capture::take(&self.volumes, &self.prefix, last.position.next()).await?, is_last))
+        let control = self.control();
+        Ok((capture::take(&self.volumes, &self.prefix, last.position.next()).await?, control))
     }
 
     /// A rollback, a salvage or a full pool deletes snapshots, and then only a new journal can go on.

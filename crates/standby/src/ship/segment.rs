@@ -13,15 +13,44 @@ use crate::volume::Volume;
 /// Each upload holds up to four packs in memory.
 const UPLOADS_AT_ONCE: usize = 3;
 
+/// See the fields of [`Segment`].
+#[derive(Clone, Copy)]
+pub(super) struct Marks {
+    pub(super) is_checkpoint: bool,
+    pub(super) is_final: bool,
+}
+
+/// Whether any volume has changed between two captures. It does not use the repository.
+pub(super) async fn differs(volumes: &[Volume], last: &Capture, next: &Capture) -> Result<bool> {
+    for ((volume, base), end) in volumes.iter().zip(&last.snapshots).zip(&next.snapshots) {
+        let (source, base, mut at) = (volume.source(*end).await?, base.to_string(), 0);
+        while at < source.info().size {
+            let page = source.changes(Some(&base), at).await.map_err(Error::of_volume)?;
+            if !page.changes.is_empty() {
+                return Ok(true);
+            }
+            at = page.end;
+        }
+    }
+    Ok(last.blocks != next.blocks)
+}
+
+/// Call it after an upload, with the segment before. A store that was reverted or replaced has a gap, which only a new
+/// journal closes. An idle journal has no checkpoint for hours, so that also gets a standby past a damaged segment.
+pub(super) async fn check_previous(repository: &Repository, previous: Option<Position>) -> Result<()> {
+    let Some(position) = previous else { return Ok(repository.check_key().await?) };
+    let missing = || ballast_backup::Error::Missing { object: format!("journal/{position}") };
+    Ok(repository.segment(position).await?.map(drop).ok_or_else(missing)?)
+}
+
 /// Returns the instant of `next`.
 pub(super) async fn upload(
     repository: &Repository,
     volumes: &[Volume],
     (last, next): (&Capture, &Capture),
-    is_checkpoint: bool,
+    marks: Marks,
 ) -> Result<u64> {
-    // Writes to a directory succeed even while its file system is unmounted.
-    repository.check_key().await?;
+    repository.check_mounted().await?;
     let mut tracks = Vec::new();
     for first in (0..volumes.len()).step_by(UPLOADS_AT_ONCE) {
         let mut uploads = Vec::new();
@@ -32,8 +61,10 @@ pub(super) async fn upload(
         tracks.extend(try_join_all(uploads).await?);
     }
     let (tracks, instants): (Vec<Track>, Vec<u64>) = tracks.into_iter().unzip();
-    repository.append(&Segment::new(next.position, instants[0], is_checkpoint, tracks)).await?;
-    repository.check_key().await?;
+    let mut segment = Segment::new(next.position, instants[0], marks.is_checkpoint, tracks);
+    segment.is_final = marks.is_final;
+    repository.append(&segment).await?;
+    repository.check_mounted().await?;
     Ok(instants[0])
 }
 

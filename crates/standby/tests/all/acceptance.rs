@@ -13,9 +13,7 @@ use ballast_standby::{self as standby, Catalog, Cause, Error, Volume, now_ms};
 use tokio::time::sleep;
 
 use crate::site::{Image, eventually, request};
-use crate::world::{BLOCKS, LINKS, World, follow, origin, settings};
-
-const NEVER: u64 = 3_600_000;
+use crate::world::{BLOCKS, LINKS, NEVER, World, follow, origin, settings};
 
 fn instant(backups: &[BackupInfo]) -> u64 {
     backups[0].snapshot.taken_ms
@@ -159,6 +157,9 @@ async fn a_standby_without_a_backup_is_not_promoted() {
 async fn a_new_volume_of_the_same_name_does_not_replace_the_data() {
     let (mut world, volumes, first) = started(1).await;
     world.sources[0] = world.here.create(BLOCKS).await;
+    let empty = Catalog::from_iter([first.clone(), world.back_up().await].concat());
+    assert!(matches!(empty.latest(&[origin("disk0.".into())]), Err(Error::EmptySuccessor { .. })));
+    world.here.target(&world.sources[0]).await.write(0, vec![1; BLOCK as usize].into(), true).await.unwrap();
     let other = world.back_up().await;
     let _follower = world.follow(&volumes, None);
     world.stall(&volumes, Cause::SourceReplaced).await;

@@ -2,7 +2,9 @@
 #![allow(clippy::unwrap_used)]
 
 mod acceptance;
+mod accidents;
 mod model;
 mod rules;
 mod site;
+mod switchover;
 mod world;

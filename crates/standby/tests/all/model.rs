@@ -77,11 +77,15 @@ async fn run(seed: u64) {
     }
 }
 
+pub(crate) fn each_seed<F: Future<Output = ()>>(count: u64, run: impl Fn(u64) -> F) {
+    let number = |name, default| std::env::var(name).map_or(default, |text| text.parse::<u64>().unwrap());
+    for seed in (number("STANDBY_FIRST", 1)..).take(number("STANDBY_SEEDS", seed_share(count)) as usize) {
+        println!("seed {seed}");
+        tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(Box::pin(run(seed)));
+    }
+}
+
 #[test]
 fn every_promotion_is_a_state_of_the_source() {
-    let number = |name, default| std::env::var(name).map_or(default, |text| text.parse::<u64>().unwrap());
-    for seed in (number("STANDBY_FIRST", 1)..).take(number("STANDBY_SEEDS", seed_share(3)) as usize) {
-        println!("seed {seed}");
-        tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(run(seed));
-    }
+    each_seed(3, run);
 }

@@ -1,42 +1,15 @@
 //! Something always restores, order comes from the data, and protection never harms the source.
 
-use std::path::Path;
-
 use ballast_api::control::snapshot_request::Action;
 use ballast_backup::internal::Hold;
-use ballast_backup::{BackupInfo, Position, Segment};
+use ballast_backup::{Position, Segment};
 use ballast_backup_volume::Revert;
-use ballast_standby::internal::{newer_state, ship_until};
-use ballast_standby::{self as standby, Catalog, Cause, now_ms};
+use ballast_standby::internal::{Control, newer_state, ship_until};
+use ballast_standby::{Catalog, Cause, now_ms};
 use tokio::sync::watch;
 
-use crate::site::{eventually, request};
-use crate::world::{BLOCKS, LINKS, World, origin, settings};
-
-const NEVER: u64 = 3_600_000;
-
-/// Runs a shipper that is asked to stop at once, and returns its checkpoint.
-async fn ship_once(world: &World) -> Result<BackupInfo, standby::Error> {
-    let (settings, shipments, options) = world.shipping(NEVER, NEVER, NEVER);
-    Box::pin(ship_until(&settings, &shipments, &options, &|_| {}, watch::channel(true).1)).await?;
-    Ok(checkpoints(world).await.pop().unwrap())
-}
-
-/// Oldest first.
-async fn checkpoints(world: &World) -> Vec<BackupInfo> {
-    world.repository.list().await.unwrap().backups
-}
-
-async fn until(what: &str, mut is_true: impl AsyncFnMut() -> bool) {
-    eventually(async || if is_true().await { Ok(()) } else { Err(format!("not true: {what}")) }).await;
-}
-
-fn flip(path: &Path) {
-    let mut bytes = std::fs::read(path).unwrap();
-    let middle = bytes.len() / 2;
-    bytes[middle] ^= 1;
-    std::fs::write(path, bytes).unwrap();
-}
+use crate::site::request;
+use crate::world::{BLOCKS, LINKS, NEVER, World, checkpoints, flip, origin, settings, ship_once, until};
 
 #[tokio::test]
 async fn the_last_good_checkpoint_stays_until_a_newer_one_has_been_read_back() {
@@ -88,7 +61,8 @@ async fn a_held_checkpoint_keeps_its_journal() {
 #[tokio::test]
 async fn a_stop_uploads_the_last_writes_and_a_stopped_standby_knows_that_it_lacks_them() {
     let mut world = World::new(2).await;
-    let ((source, shipments, options), (stop, stopping)) = (world.shipping(NEVER, NEVER, NEVER), watch::channel(false));
+    let ((source, shipments, options), (stop, stopping)) =
+        (world.shipping(NEVER, NEVER, NEVER), watch::channel(Control::default()));
     let shipper = tokio::spawn(async move { ship_until(&source, &shipments, &options, &|_| {}, stopping).await });
     let volumes = world.standby().await;
     let follower = world.follow(&volumes, None);
@@ -99,7 +73,7 @@ async fn a_stop_uploads_the_last_writes_and_a_stopped_standby_knows_that_it_lack
 
     world.write(3..9).await;
     let written = now_ms();
-    stop.send_replace(true);
+    stop.send_replace(Control::new(true, false));
     shipper.await.unwrap().unwrap();
     assert!(newer_state(&site, &volumes, &origins).await.unwrap() >= Some(written));
     let _follower = world.follow(&volumes, None);
@@ -227,4 +201,32 @@ async fn a_source_that_has_only_its_last_checkpoint_left_is_no_copy() {
     let position = checkpoint.journal().unwrap().next();
     world.repository.append(&Segment::new(position, now_ms(), false, Vec::new())).await.unwrap();
     ship_once(&world).await.unwrap();
+}
+
+#[tokio::test]
+async fn a_verification_finds_damage_in_a_journal_and_the_listing_keeps_its_verdict() {
+    let mut world = World::new(1).await;
+    let shipper = world.ship(50, NEVER, NEVER);
+    until("a segment exists", async || !world.files("journal").is_empty()).await;
+    world.write(0..4).await;
+    let segments = world.files("journal").len();
+    until("later ones exist", async || world.files("journal").len() > segments + 3).await;
+    drop(shipper);
+    let names = world.repository.names().await.unwrap();
+    let damage = async || world.repository.verify(&names, &|_| {}).await.unwrap().remove(0).damage;
+    for file in [world.files("journal-data").remove(0), world.files("journal").remove(1)] {
+        let bytes = std::fs::read(&file).unwrap();
+        for is_removed in [false, true] {
+            if is_removed {
+                std::fs::remove_file(&file).unwrap()
+            } else {
+                flip(&file)
+            }
+            assert!(file.ends_with(&damage().await[0].object));
+            world.delete(&world.back_up().await[0]).await;
+            assert_eq!(world.repository.damaged_backups().await.unwrap(), names);
+        }
+        std::fs::write(&file, bytes).unwrap();
+        assert!(damage().await.is_empty() && world.repository.damaged_backups().await.unwrap().is_empty());
+    }
 }

@@ -41,6 +41,10 @@ impl Site {
         let devices = vec![DeviceConfig { path: path.to_owned(), size: Some(256 << 20) }];
         Pool::create(&PoolConfig { name: "test".into(), devices, journal_bytes: Some(4 << 20), ..Default::default() })
             .unwrap();
+        Self::open(path, read_only_percent).await
+    }
+
+    pub(crate) async fn open(path: &Path, read_only_percent: u8) -> Self {
         let pool = Pool::open(&[path.to_owned()], OpenOptions { read_only_percent, ..Default::default() }).unwrap();
         let own = (pool.id(), Endpoint::Unix(path.with_extension("sock")));
         let (name, peers, shutdown) = ("test".to_owned(), vec![own.clone()], Box::pin(std::future::pending()));

@@ -1,7 +1,7 @@
 //! A source group with its history, a repository, and standbys.
 
 use std::ops::Range;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -11,14 +11,18 @@ use ballast_backup::volume::BLOCK;
 use ballast_backup::{BackupInfo, CreateRequest, Location, Repository, Settings};
 use ballast_client::{BlockDevice as _, RaftVolume};
 use ballast_rpc::group_snapshot::{self, Member};
+use ballast_standby::internal::{Control, ship_until};
 use ballast_standby::{self as standby, Cause, FollowOptions, Origin, ShipOptions, Shipment, Status, Volume, now_ms};
 use ballast_test_support::Rng;
 use tempfile::TempDir;
+use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
 use crate::site::{Image, Site, eventually};
 
 pub(crate) const BLOCKS: u64 = 64;
+/// In milliseconds.
+pub(crate) const NEVER: u64 = 3_600_000;
 /// Each site reaches the repository through its own link.
 pub(crate) const LINKS: [&str; 2] = ["from-source", "from-standby"];
 
@@ -65,10 +69,15 @@ pub(crate) fn origin(prefix: String) -> Origin {
 
 impl World {
     pub(crate) async fn new(members: usize) -> Self {
+        Self::with_source_percent(members, 85).await
+    }
+
+    /// The source's pool is full at about 2 MiB for each percent.
+    pub(crate) async fn with_source_percent(members: usize, percent: u8) -> Self {
         let temp = tempfile::tempdir().unwrap();
         // The standby's pool is full at about 25 MiB.
         let (here, there) =
-            (Site::start(&temp.path().join("a"), 85).await, Site::start(&temp.path().join("b"), 12).await);
+            (Site::start(&temp.path().join("a"), percent).await, Site::start(&temp.path().join("b"), 12).await);
         let (mut sources, mut targets) = (Vec::new(), Vec::new());
         for index in 0..members {
             sources.push(here.create(BLOCKS).await);
@@ -223,6 +232,15 @@ impl World {
         self.wait(volumes, |status| status.problem.as_ref().is_some_and(|problem| problem.cause == cause)).await
     }
 
+    /// The number of the newest state of the source with this content.
+    pub(crate) fn version_of(&self, images: &[Image]) -> Option<usize> {
+        self.history.iter().rposition(|version| version.images == images)
+    }
+
+    pub(crate) fn last_version(&self) -> usize {
+        self.history.len() - 1
+    }
+
     /// The images must have every write that was acknowledged before the instant, and none that began after it.
     pub(crate) fn check(&self, images: &[Image], instant_ms: u64) {
         let first = self.history.iter().rposition(|version| version.during.end < instant_ms).unwrap();
@@ -231,16 +249,22 @@ impl World {
         assert!(found.iter().any(|at| (first..=last).contains(at)), "versions {found:?}, and not {first} to {last}");
     }
 
-    /// Returns the instant.
-    pub(crate) async fn drill(&self, volumes: &[Volume]) -> u64 {
+    /// What a drill would show, and its instant.
+    pub(crate) async fn shown(&self, volumes: &[Volume]) -> (Vec<Image>, u64) {
         let held = eventually(async || standby::hold(volumes).await.map_err(|error| error.to_string())).await;
         let mut images = Vec::new();
         for (volume, snapshot) in volumes.iter().zip(held.snapshots) {
             images.push(self.there.image(volume, snapshot).await);
         }
         standby::release(volumes).await.unwrap();
-        self.check(&images, held.instant_ms);
-        held.instant_ms
+        (images, held.instant_ms)
+    }
+
+    /// Returns the instant.
+    pub(crate) async fn drill(&self, volumes: &[Volume]) -> u64 {
+        let (images, instant_ms) = self.shown(volumes).await;
+        self.check(&images, instant_ms);
+        instant_ms
     }
 
     /// Returns the instant. A follower that still runs can make an attempt fail.
@@ -259,8 +283,40 @@ impl World {
 }
 
 pub(crate) fn follow(settings: Settings, members: Vec<(Volume, Origin)>, until_ms: Option<u64>) -> Process {
+    follow_every(20, settings, members, until_ms)
+}
+
+pub(crate) fn follow_every(
+    poll_ms: u64,
+    settings: Settings,
+    members: Vec<(Volume, Origin)>,
+    until_ms: Option<u64>,
+) -> Process {
     let mut options = FollowOptions::default();
     options.until_ms = until_ms;
-    options.poll = Duration::from_millis(20);
+    options.poll = Duration::from_millis(poll_ms);
     Process(tokio::spawn(async move { standby::follow(&settings, members, &options).await }))
+}
+
+/// Runs a shipper that is asked to stop at once, and returns its checkpoint.
+pub(crate) async fn ship_once(world: &World) -> Result<BackupInfo, standby::Error> {
+    let (settings, shipments, options) = world.shipping(NEVER, NEVER, NEVER);
+    Box::pin(ship_until(&settings, &shipments, &options, &|_| {}, watch::channel(Control::new(true, false)).1)).await?;
+    Ok(checkpoints(world).await.pop().unwrap())
+}
+
+/// Oldest first.
+pub(crate) async fn checkpoints(world: &World) -> Vec<BackupInfo> {
+    world.repository.list().await.unwrap().backups
+}
+
+pub(crate) async fn until(what: &str, mut is_true: impl AsyncFnMut() -> bool) {
+    eventually(async || if is_true().await { Ok(()) } else { Err(format!("not true: {what}")) }).await;
+}
+
+pub(crate) fn flip(path: &Path) {
+    let mut bytes = std::fs::read(path).unwrap();
+    let middle = bytes.len() / 2;
+    bytes[middle] ^= 1;
+    std::fs::write(path, bytes).unwrap();
 }

@@ -21,6 +21,10 @@ pub const GROUP: &str = "openebs.io/group";
 /// Annotation beside [`GROUP`], until every member has its snapshot.
 pub const GROUP_PENDING: &str = "openebs.io/group-pending";
 
+/// Annotation on a VolumeBackup that retention purges. It is deleted only after a newer one has been read back.
+#[doc(hidden)]
+pub const EXPIRED: &str = "openebs.io/expired";
+
 /// The backup was read completely and has no damage.
 pub const INTACT: &str = "Intact";
 /// An object is missing or corrupt.
@@ -55,7 +59,7 @@ macro_rules! wraps {
 wraps!(VolumeBackupLocationSpec, VolumeBackupSpec, VolumeRestoreSpec, VolumeScheduleSpec);
 wraps!(VolumeBackupLocationStatus, VolumeBackupStatus, VolumeRestoreStatus, VolumeScheduleStatus);
 
-/// An S3 bucket or a PVC that holds backups.
+/// A bucket or a PVC that holds backups.
 #[derive(CustomResource, Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[kube(group = "openebs.io", version = "v1alpha1", kind = "VolumeBackupLocation", plural = "volumebackuplocations")]
 #[kube(namespaced, status = "VolumeBackupLocationStatus")]
@@ -235,6 +239,14 @@ pub struct Continuous {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1, max = 300))]
     pub interval_seconds: Option<i32>,
+    /// How far back a standby can be rewound, 60 to 604800. The default is the longest rewind window, or else 900.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(range(min = 60, max = 604_800))]
+    pub history_seconds: Option<i32>,
+    /// Any text, such as a date. Once no pod uses the PVCs, their state is uploaded and marked as final.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = 253))]
+    pub switchover: Option<String>,
 }
 
 /// The progress of a schedule's continuous backups.
@@ -247,6 +259,44 @@ pub struct ContinuousStatus {
     pub instant: Option<String>,
     /// Why uploads are not advancing.
     pub message: String,
+    /// The value of `spec.continuous.switchover`, while the location has the final state of all PVCs.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub switchover: Option<String>,
+    /// One for the group, or else for each PVC. Other PVCs are not uploaded continuously.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub uploads: Vec<UploadStatus>,
+}
+
+/// The continuous backup of a group or of one PVC.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default, rename_all = "camelCase")]
+#[non_exhaustive]
+pub struct UploadStatus {
+    /// The names of its PVCs.
+    pub claims: Vec<String>,
+    /// The space in one replica of each volume that only snapshots hold. It grows while uploads fail.
+    pub snapshot_bytes: i64,
+    /// Its use of the location.
+    pub traffic: Traffic,
+}
+
+/// The requests and bytes of a worker, since its pod started.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default, rename_all = "camelCase")]
+#[non_exhaustive]
+pub struct Traffic {
+    /// Requests that write an object.
+    pub puts: i64,
+    /// Requests that read an object.
+    pub gets: i64,
+    /// Requests for a page of a listing.
+    pub lists: i64,
+    /// Requests that delete an object.
+    pub deletes: i64,
+    /// The bytes of the objects that were written.
+    pub uploaded_bytes: i64,
+    /// The bytes that were read of objects.
+    pub downloaded_bytes: i64,
 }
 
 /// Settings of a schedule's group snapshots.

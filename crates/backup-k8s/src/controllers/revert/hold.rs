@@ -101,6 +101,28 @@ pub(super) async fn check_detached(
             return Ok(());
         }
     }
+    let (name, users) = (claim.name_any(), users(context, claim).await?);
+    Err(Error::Waiting(if users.is_empty() {
+        format!("waiting until Kubernetes has detached PVC {name}")
+    } else {
+        format!("waiting until PVC {name} is detached; stop the pods that use it: {}", users.join(", "))
+    }))
+}
+
+/// Like [`check_detached`], but also for an in-tree volume, which has no attachment.
+pub(in crate::controllers) async fn check_unused(
+    context: &Context,
+    claim: &PersistentVolumeClaim,
+    bound: &Bound,
+) -> Result<(), Error> {
+    match users(context, claim).await?.as_slice() {
+        [] => check_detached(context, claim, bound).await,
+        users => Err(Error::Waiting(format!("stop the pods that use PVC {}: {}", claim.name_any(), users.join(", ")))),
+    }
+}
+
+/// The names of some pods that use the PVC and have not ended.
+async fn users(context: &Context, claim: &PersistentVolumeClaim) -> Result<Vec<String>, Error> {
     let name = claim.name_any();
     let uses_claim = |pod: &&Pod| {
         let volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
@@ -108,12 +130,7 @@ pub(super) async fn check_detached(
     };
     let pods = context.beside::<Pod>(claim).list(&ListParams::default()).await?;
     let users = pods.iter().filter(uses_claim).filter(|pod| is_alive(pod));
-    let users: Vec<String> = users.take(PODS_SHOWN).map(|pod| pod.name_any()).collect();
-    Err(Error::Waiting(if users.is_empty() {
-        format!("waiting until Kubernetes has detached PVC {name}")
-    } else {
-        format!("waiting until PVC {name} is detached; stop the pods that use it: {}", users.join(", "))
-    }))
+    Ok(users.take(PODS_SHOWN).map(|pod| pod.name_any()).collect())
 }
 
 /// `Waiting` while a target could fence a Job, or the pod of an earlier Job could write.

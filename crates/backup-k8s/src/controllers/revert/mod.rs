@@ -30,7 +30,7 @@ use jiff::SignedDuration;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::ResourceExt as _;
 
-pub(super) use self::hold::{check_not_a_source, release_abandoned};
+pub(super) use self::hold::{check_not_a_source, check_unused, release_abandoned};
 use self::snapshots::Role;
 use super::context::Context;
 use super::error::Error;

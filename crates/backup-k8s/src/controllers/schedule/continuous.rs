@@ -2,7 +2,7 @@
 
 use ballast_api::k8s::CStorVolume;
 use ballast_api::k8s::backup::RESTORING;
-use ballast_api::k8s::backup::extended::{ContinuousStatus, VolumeBackupLocation, VolumeSchedule};
+use ballast_api::k8s::backup::extended::{ContinuousStatus, UploadStatus, VolumeBackupLocation, VolumeSchedule};
 use ballast_api::rewind::MAX_GROUP_MEMBERS;
 use futures_util::future::try_join_all;
 use jiff::{SignedDuration, Timestamp};
@@ -13,6 +13,7 @@ use kube::core::{Selector, SelectorExt as _};
 
 use crate::controllers::context::Context;
 use crate::controllers::error::Error;
+use crate::controllers::revert::check_unused;
 use crate::controllers::volumes::{self, Bound};
 use crate::controllers::workers::{self, Worker};
 use crate::job::{Action, Shipped};
@@ -22,6 +23,7 @@ use crate::model::{claim, created, names, rfc3339};
 const MAX_CLAIMS: usize = MAX_GROUP_MEMBERS;
 /// A smaller advance of the instant is not written. It is a little less than two reconciliations.
 const REFRESH: SignedDuration = SignedDuration::from_secs(50);
+const NOT_FINAL: &str = "its final state is not uploaded yet; if it was written after the request, repeat that";
 
 struct Member {
     claim: PersistentVolumeClaim,
@@ -35,9 +37,13 @@ struct Shipper<'a> {
     members: &'a [Member],
 }
 
+#[derive(Default)]
 struct Progress {
     instant: Option<Timestamp>,
     problems: Vec<String>,
+    /// The request for which all volumes have their final state in the location.
+    switchover: Option<String>,
+    uploads: Vec<UploadStatus>,
 }
 
 /// Returns the new `status.continuous`.
@@ -52,18 +58,25 @@ pub(super) async fn reconcile(context: &Context, schedule: &VolumeSchedule) -> R
     let progress = match advance(context, schedule).await {
         Ok(progress) => progress,
         Err(error @ Error::Api(_)) => return Err(error),
-        Err(error) => Progress { instant: None, problems: vec![error.to_string()] },
+        Err(error) => Progress { problems: vec![error.to_string()], ..Progress::default() },
     };
     Ok(Some(updated(old.unwrap_or_default(), &progress)))
 }
 
 fn updated(mut status: ContinuousStatus, progress: &Progress) -> ContinuousStatus {
     let shown = status.instant.as_ref().and_then(|instant| instant.parse::<Timestamp>().ok());
-    if let Some(instant) = progress.instant
-        && shown.is_none_or(|shown| instant < shown || instant.duration_since(shown) >= REFRESH)
-    {
-        status.instant = Some(rfc3339(instant));
+    let is_due = |instant: &Timestamp| {
+        let is_final = progress.switchover != status.switchover;
+        is_final || shown.is_none_or(|shown| *instant < shown || instant.duration_since(shown) >= REFRESH)
+    };
+    let instant = progress.instant.filter(is_due);
+    let has_same_claims =
+        status.uploads.iter().map(|old| &old.claims).eq(progress.uploads.iter().map(|new| &new.claims));
+    if instant.is_some() || !progress.problems.is_empty() || !has_same_claims {
+        status.uploads.clone_from(&progress.uploads);
     }
+    status.instant = instant.map(rfc3339).or(status.instant);
+    status.switchover.clone_from(&progress.switchover);
     status.message = match progress.problems.as_slice() {
         [] => String::new(),
         [only] => only.clone(),
@@ -90,10 +103,17 @@ async fn advance(context: &Context, schedule: &VolumeSchedule) -> Result<Progres
         members.truncate(MAX_CLAIMS);
     }
     let has_all = problems.is_empty();
+    let switchover = match switchover(context, schedule, &members).await {
+        Err(Error::Waiting(reason) | Error::Blocked(reason)) => {
+            problems.push(format!("the switchover waits: {reason}"));
+            None
+        }
+        switchover => switchover?,
+    };
     let shippers = shippers(schedule, &members);
     for shipper in &shippers {
         // After a fault, such as a volume without a leader, a running shipper keeps its order.
-        match ensure(context, schedule, &location, shipper).await {
+        match ensure(context, schedule, &location, shipper, switchover).await {
             Ok(()) => {}
             Err(error @ Error::Api(_)) => return Err(error),
             Err(error) => problems.push(format!("{}: {error}", shipper.title)),
@@ -104,13 +124,28 @@ async fn advance(context: &Context, schedule: &VolumeSchedule) -> Result<Progres
 
     let mut observations = Vec::new();
     for shipper in &shippers {
-        observations.push(observe(context, shipper));
+        observations.push(observe(context, shipper, switchover));
     }
     let observed = try_join_all(observations).await?;
     // `None` sorts first, so one unknown instant makes the whole unknown.
     let instant = if has_all { observed.iter().map(|progress| progress.instant).min().flatten() } else { None };
+    let is_final = problems.is_empty() && observed.iter().all(|progress| progress.switchover.is_some());
+    let uploads = observed.iter().flat_map(|progress| progress.uploads.clone()).collect();
     problems.extend(observed.into_iter().flat_map(|progress| progress.problems));
-    Ok(Progress { instant, problems })
+    Ok(Progress { instant, problems, switchover: switchover.filter(|_| is_final).cloned(), uploads })
+}
+
+/// The request for a switchover, if there is one. `Waiting` while anything could write to a member.
+async fn switchover<'a>(
+    context: &Context,
+    schedule: &'a VolumeSchedule,
+    members: &[Member],
+) -> Result<Option<&'a String>, Error> {
+    let request = schedule.spec.continuous.as_ref().and_then(|continuous| continuous.switchover.as_ref());
+    for Member { claim, bound } in members.iter().filter(|_| request.is_some()) {
+        check_unused(context, claim, bound).await?;
+    }
+    Ok(request)
 }
 
 /// Fails if the schedule must not upload anything.
@@ -160,6 +195,7 @@ async fn ensure(
     schedule: &VolumeSchedule,
     location: &VolumeBackupLocation,
     shipper: &Shipper<'_>,
+    switchover: Option<&String>,
 ) -> Result<(), Error> {
     let namespace = schedule.namespace().unwrap_or_default();
     let mut members = Vec::new();
@@ -176,11 +212,14 @@ async fn ensure(
         members.push(Shipped { volume, prefix: names::prefix(&namespace, &claim.name_any()), labels });
         objects.push(object);
     }
-    let interval = schedule.spec.continuous.as_ref().and_then(|continuous| continuous.interval_seconds);
+    let continuous = schedule.spec.continuous.clone().unwrap_or_default();
+    let seconds = |seconds: Option<i32>| u64::try_from(seconds?).ok();
     let action = Action::Ship {
         members,
         stream: format!("{namespace}/{}", schedule.name_any()),
-        interval_seconds: interval.and_then(|seconds| u64::try_from(seconds).ok()),
+        interval_seconds: seconds(continuous.interval_seconds),
+        history_seconds: seconds(continuous.history_seconds),
+        switchover: switchover.cloned(),
     };
     let worker = Worker { name: &shipper.name, location: Some(location), volumes: &objects, action };
     workers::ensure(context, schedule, worker).await
@@ -195,14 +234,24 @@ async fn stop_others(context: &Context, schedule: &VolumeSchedule, kept: &[Shipp
     Ok(())
 }
 
-async fn observe(context: &Context, shipper: &Shipper<'_>) -> Result<Progress, Error> {
+async fn observe(context: &Context, shipper: &Shipper<'_>, switchover: Option<&String>) -> Result<Progress, Error> {
     let hindrance = workers::explain(context, &shipper.name).await?;
     let report = workers::shipped(context, &shipper.name).await?.unwrap_or_default();
     let instant = report.instant_ms.and_then(|ms| Timestamp::from_second(i64::try_from(ms / 1000).ok()?).ok());
     let problem = hindrance
         .or(report.problem.map(|problem| problem.message))
-        .or_else(|| instant.is_none().then(|| String::from("its pod has not reported an upload yet")));
-    Ok(Progress { instant, problems: Vec::from_iter(problem.map(|problem| format!("{}: {problem}", shipper.title))) })
+        .or_else(|| instant.is_none().then(|| String::from("its pod has not reported an upload yet")))
+        .or_else(|| (switchover.is_some() && !report.is_final).then(|| String::from(NOT_FINAL)));
+    let mut upload = UploadStatus::default();
+    upload.claims = shipper.members.iter().map(|member| member.claim.name_any()).collect();
+    upload.snapshot_bytes = report.snapshot_bytes.cast_signed();
+    upload.traffic = workers::traffic(report.traffic);
+    Ok(Progress {
+        instant,
+        problems: Vec::from_iter(problem.map(|problem| format!("{}: {problem}", shipper.title))),
+        switchover: switchover.filter(|_| report.is_final).cloned(),
+        uploads: vec![upload],
+    })
 }
 
 #[cfg(test)]
@@ -214,7 +263,7 @@ mod tests {
         let mut status = ContinuousStatus::default();
         for (reported, shown) in [(Some(0), 0), (Some(30), 0), (Some(60), 60), (None, 60), (Some(55), 55)] {
             let at = |second| Timestamp::from_second(second).unwrap();
-            status = updated(status, &Progress { instant: reported.map(at), problems: Vec::new() });
+            status = updated(status, &Progress { instant: reported.map(at), ..Progress::default() });
             assert_eq!(status.instant, Some(rfc3339(at(shown))));
         }
     }

@@ -169,12 +169,17 @@ async fn advance(
         seen = observe(context, status, &group, goal).await?;
     }
     if standby.spec.promote && goal.is_reached(&seen) {
+        // An idle follower may not have seen the last uploads. A promotion must not depend on it or on the location.
+        if until_ms.is_none() && !matches!(context.standby_pools.catch_up(&group.replicas).await, Ok(true)) {
+            let warning = "the follower has not confirmed that it has the newest uploads";
+            context.events.warning(standby, "NotCaughtUp", warning).await;
+        }
         return promote::advance(context, standby, status, &group, Promotion { until_ms }).await;
     }
 
     let has_limit = seen.until_ms == until_ms;
     drill::advance(context, standby, status, &group, has_limit && goal.is_reached(&seen)).await?;
-    follow::ensure(context, standby, &group, &location?, until_ms).await?;
+    follow::ensure(context, standby, &group, &location?, until_ms, status.phase == Phase::Pending).await?;
     for (member, needed) in group.members.iter().zip(&seen.needed_bytes) {
         // A clone must not be smaller than its source.
         if let Some(bytes) = *needed
@@ -210,6 +215,8 @@ async fn observe(
     status.phase = phase;
     status.instant = instant_ms.map(rfc3339);
     status.earliest_time = seen.earliest_ms.map(rfc3339);
+    status.is_final = phase == Phase::Following && seen.is_final;
+    status.traffic = Some(workers::traffic(seen.traffic));
     status.percent = if instant_ms.is_some() { 100 } else { seen.percent.map_or(0, i64::from) };
     Ok(seen)
 }
@@ -237,9 +244,12 @@ fn second(status: &VolumeStandbyStatus) -> Option<i64> {
 
 /// Limits the writes that only report progress. The old status was written at its instant plus its lag.
 fn is_due(old: &VolumeStandbyStatus, new: &VolumeStandbyStatus, now: i64) -> bool {
-    let Some(age) = second(old).zip(old.lag_seconds).map(|(instant, lag)| now - instant - lag) else { return true };
     let mut rest = new.clone();
     rest.lag_seconds = old.lag_seconds;
+    rest.traffic = old.traffic;
+    let Some(age) = second(old).zip(old.lag_seconds).map(|(instant, lag)| now - instant - lag) else {
+        return rest != *old || new.lag_seconds.is_some();
+    };
     if rest == *old {
         return age >= LAG_SECONDS;
     }

@@ -6,7 +6,7 @@ use ballast_api::k8s::CStorVolume;
 use ballast_api::k8s::labels::REVERT_WRITING;
 use k8s_openapi::ByteString;
 use k8s_openapi::api::apps::v1::Deployment;
-use k8s_openapi::api::core::v1::Secret;
+use k8s_openapi::api::core::v1::{Pod, Secret};
 
 use super::*;
 
@@ -107,4 +107,42 @@ async fn only_the_snapshots_of_ended_streams_are_deleted() {
     world.sim.delete::<VolumeSchedule>(SHOP, "live");
     world.until("the stream has ended", || shippers(&world).is_empty() && world.snapshot_count() == 4).await;
     assert!(world.data().snapshots.values().flatten().all(|held| !held.name.starts_with("shipping/")));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_switchover_reaches_the_shipper_only_while_no_pod_uses_a_member() {
+    let (world, _tasks) = start(json!({})).await;
+    let is_ordered = || pod(&shippers(&world)[0])["containers"][0]["args"][4].as_str().unwrap().contains("monday");
+    let user =
+        json!({"spec": {"containers": [], "volumes": [{"name": "v", "persistentVolumeClaim": {"claimName": "log"}}]}});
+    world.add::<Pod>(SHOP, "writer", user.clone());
+    let request = |it: &mut VolumeSchedule| it.spec.continuous.as_mut().unwrap().switchover = Some("monday".into());
+    world.sim.edit(SHOP, "live", request).unwrap();
+    world.until("it names the pod", || reports(&world, "stop the pods that use PVC log: writer")).await;
+    assert!(!is_ordered());
+    world.sim.delete::<Pod>(SHOP, "writer");
+    world.until("the shipper is told", is_ordered).await;
+    let status = world.status::<VolumeSchedule>(SHOP, "live")["continuous"].take();
+    assert!(status["switchover"].is_null(), "no upload was reported");
+    assert_eq!(status["uploads"][0]["claims"], json!(["db", "log"]));
+    world.add::<Pod>(SHOP, "again", user);
+    world.until("the order is withdrawn", || !is_ordered()).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_promoted_state_waits_a_day_for_its_shipper() {
+    let (world, _tasks) = World::start();
+    sleep(MINUTE).await;
+    let name = format!("{}1", ballast_api::standby::PROMOTED_PREFIX);
+    let now_ms = crate::services::Services::now(&*world).as_millisecond().cast_unsigned();
+    let held = [now_ms, now_ms - 25 * 3_600_000].map(|taken_ms| SnapshotStatus {
+        snapshot: SnapshotId::random().to_bytes(),
+        name: name.clone(),
+        taken_ms,
+        ..SnapshotStatus::default()
+    });
+    let volume = volume_id(&world.volume_of("db")).unwrap();
+    world.data().snapshots.insert(volume, held.to_vec());
+    sleep(2 * MINUTE).await;
+    assert_eq!(world.data().snapshots[&volume], held[..1]);
 }

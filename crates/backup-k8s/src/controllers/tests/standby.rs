@@ -33,6 +33,10 @@ impl StandbyPools for World {
         Ok(self.data().standby.status.clone())
     }
 
+    async fn catch_up(&self, _: &[Replicas]) -> Result<bool, Error> {
+        Ok(true)
+    }
+
     async fn hold(&self, group: &[Replicas]) -> Result<Held, Error> {
         let (mut held, snapshot) = (Held::default(), SnapshotId::random());
         self.data().standby.hold = Some(snapshot);

@@ -356,6 +356,11 @@ impl World {
             }
             Work::Ship { .. } | Work::Follow { .. } | Work::Promote { .. } => panic!("a worker is not a Job"),
             Work::Purge => _ = data.bucket.remove(&task.name),
+            Work::Expire { successors } => {
+                assert!(!successors.is_empty() && !successors.contains(&task.name));
+                assert!(successors.iter().all(|name| data.bucket.contains_key(name)));
+                data.bucket.remove(&task.name);
+            }
             Work::List { .. } => {}
             Work::Verify => data.verified.push(task.name),
         }

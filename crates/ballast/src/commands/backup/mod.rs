@@ -12,6 +12,7 @@ mod repair;
 mod restore;
 mod revert;
 mod ship;
+mod status;
 mod verify;
 
 use anyhow::{anyhow, ensure};
@@ -42,6 +43,7 @@ pub(super) fn run(args: BackupArgs) -> anyhow::Result<()> {
         BackupCommand::Repair(args) => run_within(args.dir.clone(), repair::run(args)),
         BackupCommand::Delete(args) => runtime()?.block_on(delete_and_forget(args)),
         BackupCommand::Ship(args) => run_within(args.dir.clone(), ship::ship(args)),
+        BackupCommand::Status(args) => run_within(args.dir.clone(), status::run(args)),
         BackupCommand::Unship(args) => run_within(args.dir.clone(), ship::unship(args)),
     }
 }

@@ -4,15 +4,19 @@ use std::time::Duration;
 
 use anyhow::{anyhow, bail};
 use ballast_backup::{Error, Repository, Settings};
+use ballast_local::backups;
 use ballast_local::datadir::DataDir;
+use ballast_local::names::VolumeName;
+use ballast_local::protocol::detailed_status;
 use ballast_local::standby::Placement;
-use ballast_standby::internal::{has_shipped, ship_until};
-use ballast_standby::{Cause, Report, ShipOptions, Shipment, retain_streams};
+use ballast_standby::internal::{Control, has_shipped, ship_until};
+use ballast_standby::{Cause, Problem, Report, ShipOptions, Shipment, retain_streams};
 use tokio::sync::watch;
 
 use super::create::{create_repository, last_backup, repository_tags};
 use super::local::refuse_standby;
 use super::plan::checkpoint_prefix;
+use super::status;
 use crate::cli::backup::{ShipArgs, UnshipArgs};
 use crate::commands::StopSignals;
 use crate::commands::continuous::{StateLog, check_group, connect, locate, lock, names, share, supervise};
@@ -20,6 +24,7 @@ use crate::output::{command, progress};
 
 /// All shippers of a volume share this lock, and `unship` needs it alone.
 const SHIPPING: &str = "ship";
+const STATUS_TIMEOUT: Duration = Duration::from_secs(10);
 const REOPEN_PAUSE: Duration = Duration::from_secs(5);
 /// How long the last upload may take. systemd waits 90 s for a service to stop.
 const STOP_TIMEOUT: Duration = Duration::from_secs(60);
@@ -51,29 +56,46 @@ pub(super) async fn ship(args: ShipArgs) -> anyhow::Result<()> {
     }
     let tag = repository_tags(&settings, &args.repository.repository).remove(0);
     let conflict = "is already being shipped to this repository by another command";
-    locks.extend(lock(&dir, &args.volumes, &format!("{SHIPPING}-{tag}"), conflict).await?);
+    locks.extend(lock(&dir, &args.volumes, &shipping_to(&tag), conflict).await?);
 
     let mut options = ShipOptions::new(stream(&tag));
     options.interval = Duration::from_secs(args.interval);
     options.checkpoint_interval = args.checkpoint_interval.map(Duration::from_secs);
+    options.history = args.history.map(Duration::from_secs);
     let log = StateLog::new(&args.volumes);
-    let (mut signals, stop) = (StopSignals::new()?, watch::Sender::new(false));
+    let (mut signals, control) = (StopSignals::new()?, watch::Sender::new(Control::default()));
     let give_up = async {
         log.set(&format!("{}: uploading the last changes", signals.next().await));
-        stop.send_replace(true);
+        control.send_replace(Control::new(true, are_unused(&dir, &args.volumes).await));
         tokio::time::timeout(STOP_TIMEOUT, signals.next()).await.unwrap_or("a timeout")
     };
-    let work = |volumes| upload(&dir, volumes, (&settings, &options), &log, stop.subscribe());
+    let work = |volumes| upload(&dir, volumes, (&settings, &options, &tag), &log, control.subscribe());
     let reason = match supervise(&dir, volumes, give_up, work).await {
         Ok(None) => {
-            log.set("stopped after uploading all writes; run the command again to continue");
+            let detail = match control.borrow().is_unused {
+                true => "no host uses the volumes, so a standby can be promoted with --planned",
+                false => "a host may still write, so this is no planned switchover",
+            };
+            log.set(&format!("stopped after uploading all writes; {detail}; run the command again to continue"));
             return Ok(());
         }
         Ok(Some(cause)) => format!("it was ended by {cause}"),
-        Err(error) if *stop.borrow() => error.to_string(),
+        Err(error) if control.borrow().stop => error.to_string(),
         Err(error) => return Err(error),
     };
     bail!("the last writes may be missing from the repository; run the command again to upload them: {reason}")
+}
+
+/// Whether the volumes are served, and have no session.
+async fn are_unused(dir: &DataDir, names: &[VolumeName]) -> bool {
+    let Ok(Ok(status)) = tokio::time::timeout(STATUS_TIMEOUT, detailed_status(dir)).await else { return false };
+    let volumes = &status.report.volumes;
+    names.iter().all(|name| volumes.iter().any(|volume| volume.name == name.as_str() && volume.sessions == Some(0)))
+}
+
+/// The lock of a volume's shipper to one repository.
+pub(super) fn shipping_to(repository_tag: &str) -> String {
+    format!("{SHIPPING}-{repository_tag}")
 }
 
 fn stream(repository_tag: &str) -> String {
@@ -83,18 +105,29 @@ fn stream(repository_tag: &str) -> String {
 async fn upload(
     dir: &DataDir,
     volumes: Vec<Placement>,
-    (settings, options): (&Settings, &ShipOptions),
+    (settings, options, tag): (&Settings, &ShipOptions, &str),
     log: &StateLog,
-    mut stop: watch::Receiver<bool>,
+    mut control: watch::Receiver<Control>,
 ) -> anyhow::Result<()> {
+    let record = |report: &Report| {
+        for volume in &volumes {
+            if let Err(error) = status::record(dir, volume.id, (tag, &settings.location.to_string()), report) {
+                tracing::debug!(%error, "cannot store the shipper's report");
+            }
+        }
+    };
+    let mut report = Report::default();
     // A restarted shipper would replace a repository that is only unmounted.
     while let Err(error) = Repository::open(settings).await {
-        if *stop.borrow() {
+        if control.borrow().stop {
             return Err(error.into());
         }
         log.set(&error.to_string());
-        _ = tokio::time::timeout(REOPEN_PAUSE, stop.changed()).await;
+        report.problem = Some(Problem::from(&error.into()));
+        record(&report);
+        _ = tokio::time::timeout(REOPEN_PAUSE, control.changed()).await;
     }
+    record(&Report::default());
     let mut shipments = Vec::new();
     for (volume, name) in connect(dir, &volumes).into_iter().zip(names(&volumes)) {
         let mut shipment = Shipment::new(volume, checkpoint_prefix(name.as_str()));
@@ -102,16 +135,20 @@ async fn upload(
         shipments.push(shipment);
     }
     log.set("uploading a checkpoint");
-    let on_report = |report: &Report| match &report.problem {
+    let print = |report: &Report| match &report.problem {
         Some(problem) if problem.cause == Cause::Ambiguous => {
             let unship = command(dir, &format!("backup unship {}", names(&volumes)[0]));
             log.set(&format!("{} (`{unship}` deletes them)", problem.message));
         }
         Some(problem) => log.set(&problem.message),
-        None if *stop.borrow() => {}
+        None if control.borrow().stop => {}
         None => log.set(&format!("shipping every {} s", options.interval.as_secs())),
     };
-    Ok(ship_until(settings, &shipments, options, &on_report, stop.clone()).await?)
+    let on_report = |report: &Report| {
+        record(report);
+        print(report);
+    };
+    Ok(ship_until(settings, &shipments, options, &on_report, control.clone()).await?)
 }
 
 pub(super) async fn unship(args: UnshipArgs) -> anyhow::Result<()> {
@@ -121,6 +158,7 @@ pub(super) async fn unship(args: UnshipArgs) -> anyhow::Result<()> {
     let _locks = lock(&dir, &names, SHIPPING, "is still being shipped; stop that command first").await?;
     for (volume, name) in connect(&dir, &volumes).iter().zip(&names) {
         retain_streams(volume, &[]).await?;
+        backups::shipped(&dir, volume.id())?.into_iter().try_for_each(|(_, path)| std::fs::remove_file(path))?;
         progress(&format!("the shipping snapshots of volume {name} are deleted; its backups are kept"));
     }
     Ok(())

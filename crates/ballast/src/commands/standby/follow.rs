@@ -20,6 +20,8 @@ struct Follower {
     dir: DataDir,
     settings: Settings,
     options: FollowOptions,
+    /// Each with the name of its standby volume.
+    seeds: Vec<(VolumeName, Volume)>,
     log: StateLog,
 }
 
@@ -27,6 +29,7 @@ pub(super) async fn run(args: FollowArgs) -> anyhow::Result<()> {
     let names: Vec<VolumeName> = args.volumes.iter().map(|member| member.name.clone()).collect();
     check_group(&names)?;
     let (dir, settings) = (DataDir::new(&args.dir.data_dir)?, args.repository.settings()?);
+    let seeds = seeds(&dir, &names, &args.seeds).await?;
     let existing = placements(&dir, Some(names.clone())).await?;
     for volume in &existing {
         refuse_promoted(std::slice::from_ref(volume), &volume.name)?;
@@ -45,13 +48,24 @@ pub(super) async fn run(args: FollowArgs) -> anyhow::Result<()> {
 
     let mut options = FollowOptions::default();
     options.until_ms = args.to.map(|seconds| seconds.saturating_mul(1000));
-    let follower = Follower { dir, settings, options, log: StateLog::new(&names) };
+    let follower = Follower { dir, settings, options, seeds, log: StateLog::new(&names) };
     let mut signals = StopSignals::new()?;
     if let Some(signal) = supervise(&follower.dir, group, signals.next(), |group| follower.run(group)).await? {
         ensure!(args.to.is_none(), "the rewind was stopped by {signal}; run the command again to continue");
         follower.log.set(&format!("stopped by {signal}; run the command again to continue"));
     }
     Ok(())
+}
+
+async fn seeds(dir: &DataDir, names: &[VolumeName], seeds: &[VolumeName]) -> anyhow::Result<Vec<(VolumeName, Volume)>> {
+    ensure!(seeds.is_empty() || seeds.len() == names.len(), "give --seed once for each volume, in their order");
+    let mut found = Vec::new();
+    for (name, seed) in names.iter().zip(seeds) {
+        ensure!(!names.contains(seed), "volume {seed} cannot be both a seed and a standby; write NEW_NAME={seed}");
+        let volume = connect(dir, &locate(dir, std::slice::from_ref(seed)).await?).remove(0);
+        found.push((name.clone(), volume));
+    }
+    Ok(found)
 }
 
 impl Follower {
@@ -62,7 +76,11 @@ impl Follower {
             let mut members = Vec::new();
             for (volume, placement) in volumes.iter().zip(&group) {
                 let Some(record) = &placement.standby else { bail!("volume {} is not a standby", placement.name) };
-                members.push((volume.clone(), sources::pinned(record)));
+                let volume = match self.seeds.iter().find(|(name, _)| *name == placement.name) {
+                    Some((_, seed)) => volume.clone().with_seed(seed.clone()),
+                    None => volume.clone(),
+                };
+                members.push((volume, sources::pinned(record)));
             }
             let refusal = tokio::select! {
                 refusal = ballast_standby::follow(&self.settings, members, &self.options) => refusal,

@@ -6,10 +6,11 @@
 
 use std::time::{Duration, Instant};
 
-use anyhow::{bail, ensure};
+use anyhow::{Context as _, bail, ensure};
 use ballast_local::datadir::DataDir;
 use ballast_local::protocol::set_standby_stage;
 use ballast_local::standby::{Placement, Stage};
+use ballast_standby::internal::catch_up;
 use ballast_standby::{Cause, Error, Status, forget_promotion, rfc3339};
 
 use super::behind;
@@ -20,6 +21,9 @@ use crate::output::Format;
 
 /// A follower that takes longer to exit is suspended or stuck. The promotion fences it.
 const FOLLOWER_TIMEOUT: Duration = Duration::from_secs(3);
+/// It outlasts the follower's pause between two listings.
+const FINAL_TIMEOUT: Duration = Duration::from_secs(20);
+const FINAL_PAUSE: Duration = Duration::from_millis(500);
 /// Such a follower can fence one attempt, and a replica can move during another.
 const ATTEMPTS: u32 = 3;
 
@@ -44,9 +48,15 @@ pub(super) async fn run(args: PromoteArgs) -> anyhow::Result<()> {
             promote(&dir, &group, until_ms).await?
         }
         _ => {
-            let status = ballast_standby::status(&connect(&dir, &group)).await?;
-            let until_ms = choose(&status, args.rewound, args.newest)?;
-            if until_ms.is_none() && !args.accept_loss && !is_followed(&dir, &group)? {
+            let volumes = connect(&dir, &group);
+            let until_ms = choose(&ballast_standby::status(&volumes).await?, args.rewound, args.newest)?;
+            let needs_check = until_ms.is_none() && !args.accept_loss;
+            let is_current = needs_check && is_followed(&dir, &group)? && catch_up(&volumes).await.unwrap_or(false);
+            if args.planned {
+                wait_until_final(&dir, &group).await?;
+            }
+            let status = ballast_standby::status(&volumes).await?;
+            if needs_check && !is_current && !args.planned {
                 check_current(&dir, &group, &status, output).await?;
             }
             if status.lost_blocks > 0 {
@@ -64,17 +74,42 @@ pub(super) async fn run(args: PromoteArgs) -> anyhow::Result<()> {
     announce(&dir, &members, "promoted", instant_ms, output).await
 }
 
+/// Waits while a running follower may still reach the source's final state. A source that was started again has
+/// uploaded after its last one, so the repository must have nothing newer.
+async fn wait_until_final(dir: &DataDir, group: &[Placement]) -> anyhow::Result<()> {
+    let deadline = Instant::now() + FINAL_TIMEOUT;
+    loop {
+        let status = ballast_standby::status(&connect(dir, group)).await?;
+        if status.is_final && behind::newer_ms(dir, group).await.context("cannot check the repository")?.is_none() {
+            return Ok(());
+        }
+        let advice = match status.problem {
+            _ if !is_followed(dir, group)? => String::from("no follower runs"),
+            Some(problem) if problem.cause != Cause::TooSmall => problem.message,
+            _ if Instant::now() >= deadline => {
+                String::from("disconnect all hosts at the source, stop its `backup ship`, and let the standby catch up")
+            }
+            _ => {
+                tokio::time::sleep(FINAL_PAUSE).await;
+                continue;
+            }
+        };
+        bail!("the standby does not have the final state of its source, and was not promoted: {advice}");
+    }
+}
+
 /// A promoted volume can never catch up, so newer data in the repository needs a decision.
 async fn check_current(dir: &DataDir, group: &[Placement], status: &Status, output: Format) -> anyhow::Result<()> {
+    let follower = if is_followed(dir, group)? { "the follower has not caught up" } else { "no follower runs" };
     match behind::newer_ms(dir, group).await {
         Ok(Some(newer_ms)) => bail!(
-            "no follower runs, and the repository has a state of {}, while the standby is at {}; follow until it has \
+            "{follower}, and the repository has a state of {}, while the standby is at {}; follow until it has \
              caught up, or add --accept-loss",
             rfc3339(newer_ms),
             rfc3339(status.newest_ms.unwrap_or_default())
         ),
         Ok(None) => {}
-        Err(error) => output.message(&format!("no follower runs, and the repository may have newer data: {error}")),
+        Err(error) => output.message(&format!("{follower}, and the repository may have newer data: {error}")),
     }
     Ok(())
 }

@@ -57,7 +57,7 @@ pub(super) async fn missing(
         return Ok(Vec::new());
     }
     let backups = catalog.latest(&origins).map_err(|error| match error {
-        Error::Ambiguous { .. } => anyhow!("{error}, with --source-id"),
+        Error::Ambiguous { .. } | Error::EmptySuccessor { .. } => anyhow!("{error}, with --source-id"),
         _ => anyhow!("there is nothing to follow: {error}"),
     })?;
     let mut new = Vec::new();

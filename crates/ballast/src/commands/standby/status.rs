@@ -1,6 +1,7 @@
 //! `ballast standby status`.
 
 use anyhow::ensure;
+use ballast_backup::Traffic;
 use ballast_kubectl::text::Table;
 use ballast_local::datadir::DataDir;
 use ballast_local::names::VolumeName;
@@ -25,6 +26,8 @@ struct Report {
     rewound_ms: Option<u64>,
     following: bool,
     problem: Option<Problem>,
+    is_final: bool,
+    traffic: Traffic,
     #[serde(skip)]
     is_promoting: bool,
 }
@@ -58,6 +61,8 @@ async fn report(dir: &DataDir, group: &[Placement]) -> anyhow::Result<Report> {
         rewound_ms: status.rewound_ms,
         following: is_followed(dir, group)?,
         problem: status.problem,
+        is_final: status.is_final,
+        traffic: status.traffic,
         is_promoting: Stage::of(group).has_ended(),
     })
 }
@@ -78,6 +83,9 @@ fn table(reports: &[Report]) -> String {
         let notes = [
             report.earliest.as_ref().map(|earliest| format!("the history starts at {earliest}")),
             report.rewound_ms.map(|instant_ms| format!("rewound to {}", rfc3339(instant_ms))),
+            report
+                .is_final
+                .then(|| String::from("this is the final state of the source, which stopped while no host used it")),
             report.problem.as_ref().map(|problem| problem.message.clone()),
             report.is_promoting.then(|| String::from("the promotion is unfinished; if it has stopped, run it again")),
         ];
