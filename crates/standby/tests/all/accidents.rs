@@ -23,6 +23,7 @@ use crate::site::{Image, Site};
 use crate::world::{BLOCKS, LINKS, NEVER, World, checkpoints, flip, origin, settings, until};
 
 const EPISODES: u32 = 6;
+const EXPIRY_LIMIT: Duration = Duration::from_secs(2);
 /// Manifests, catalogs and segments without data, for each volume and run of the shipper.
 const OVERHEAD: u64 = 24 << 10;
 /// The source's pool is full at about 9 MiB, and a volume of this size fits once.
@@ -102,8 +103,9 @@ impl Model {
         new
     }
 
-    /// A run that keeps no history, beside some writes. It may become idle, and is then stopped or killed.
-    async fn ship(&mut self, is_killed: bool, becomes_idle: bool) {
+    /// A run that keeps no history, beside some writes. It may become idle. It is stopped when its expiry has ended
+    /// or has taken `expiry_limit`, and is killed at once without a limit.
+    async fn ship(&mut self, expiry_limit: Option<Duration>, becomes_idle: bool) {
         let (_, shipments, mut options) = self.world.shipping(15, NEVER, 0);
         if becomes_idle {
             options.idle_after = Duration::from_millis(150);
@@ -122,19 +124,15 @@ impl Model {
         for _ in 0..self.rng.below(3) {
             self.change().await;
         }
-        let deadline = Instant::now() + Duration::from_secs(2);
-        while !is_killed
-            && Instant::now() < deadline
-            && reports.borrow().problem.is_none()
-            && !self.has_expired_all().await
-        {
+        let deadline = Instant::now() + expiry_limit.unwrap_or_default();
+        while Instant::now() < deadline && reports.borrow().problem.is_none() && !self.has_expired_all().await {
             sleep(Duration::from_millis(50)).await;
         }
         if becomes_idle {
             self.check_idle(&mut reports).await;
         }
         self.allowance += self.members() * OVERHEAD;
-        if is_killed {
+        if expiry_limit.is_none() {
             shipper.abort();
             _ = shipper.await;
             // The next run repeats what was interrupted.
@@ -276,18 +274,18 @@ impl Model {
 
     /// Later runs overcome damage and wrong dates without an administrator.
     async fn recover(&mut self) {
-        for _ in 0..12 {
+        for round in 1..=12 {
             if self.excuses.is_empty() {
                 assert!(self.sync().await);
                 return;
             }
             self.change().await;
-            self.ship(false, false).await;
+            // An interrupted expiry leaves a lock, which the next run takes two seconds to break.
+            self.ship(Some(round * EXPIRY_LIMIT), false).await;
             self.check_restorable().await;
             let all = checkpoints(&self.world).await;
             let is_misdated = all.iter().any(|backup| backup.name.as_str().contains("misdated"));
             let (is_current, damaged) = (self.sync().await, self.world.repository.damaged_backups().await.unwrap());
-            println!("{} checkpoints, damaged: {damaged:?}; {:?}", all.len(), self.world.status(&self.standby).await.problem);
             if is_current && !is_misdated && damaged.is_empty() {
                 return self.excuses.clear();
             }
@@ -351,8 +349,8 @@ async fn run(seed: u64) {
         let episode = model.rng.below(16);
         println!("episode {episode}");
         match episode {
-            0..7 => model.ship(false, episode == 0).await,
-            7..9 => model.ship(true, false).await,
+            0..7 => model.ship(Some(EXPIRY_LIMIT), episode == 0).await,
+            7..9 => model.ship(None, false).await,
             9..11 => model.damage().await,
             11..13 => model.misdate().await,
             13 => model.copy_source().await,
