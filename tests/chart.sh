@@ -143,6 +143,8 @@ if command -v helm >/dev/null; then
   ok "an empty list overrides a CSI default" omits tolerationSeconds --set crds.render=false --set-json 'csiController.tolerations=[]'
   ok "a snapshot class when its CRD exists" renders "kind: VolumeSnapshotClass" "$SNAPSHOT_API"
   ok "no snapshot class otherwise" omits "kind: VolumeSnapshotClass"
+  ok "the populator is registered when that API exists" renders "kind: VolumePopulator" --api-versions=populator.storage.k8s.io/v1beta1
+  ok "it is not registered otherwise" omits "kind: VolumePopulator"
   ok "no metrics by default" omits BALLAST_METRICS
   ok "no monitoring objects by default" omits monitoring.coreos.com --set metrics.enabled=true
   ok "reused values get the monitoring defaults" same_without_csi_values --set 'metrics.podMonitors.enabled=true,metrics.rules.enabled=true,metrics.dashboard.enabled=true'
