@@ -37,6 +37,7 @@ ship() { # claim
 follow() { # claim source [more fields]
   check "$1 follows $2" apply object VolumeStandby "$1" "location: s3, claims: [{name: $1, sourceClaim: $2${3:+, $3}}]"
   eventually 300 "it has a whole state" has_phase "volumestandby/$1" Following
+  check "its PVC gives up the label of the source's schedule" k label pvc "$1" ship-
 }
 promote() { kubectl_ballast standby promote "$1" -n "$NS" --planned --yes --timeout "${2:-300s}"; } # standby [timeout]
 switch_over() { kubectl_ballast standby switchover "$1" -n "$NS" --timeout "${2:-300s}"; }           # schedule [timeout]
