@@ -211,8 +211,8 @@ start_bucket() {
 }
 
 traffic() {
-  at source backup status --output json | jq -ce '.[0].uploads[0].traffic'
-  at standby standby status --json | jq -ce '.[0].traffic'
+  at source backup status --output json | jq -ce '.[] | select(.volume == "disk").uploads[0].traffic'
+  at standby standby status disk --json | jq -ce '.[0].traffic'
 }
 
 measure_cost() { # writes per second
@@ -222,8 +222,10 @@ measure_cost() { # writes per second
   spawn ship "$ballast" backup ship disk --data-dir "$dir/source"
   await ship has_backup
   follow 1
+  await follow instant_ms
   (($1 == 0)) || spawn writes "$TOOLS/iobench" --url "$(url source)" --rw randwrite --depth 1 --rate "$1" \
     --seconds $((COST_SECONDS + 660)) --unique --span "${COST_MIB}M"
+  traffic >/dev/null
   sleep 600
   traffic >"$dir/traffic"
   sleep "$COST_SECONDS"

@@ -10,6 +10,12 @@ pub const SHIPPING_PREFIX: &str = "shipping/";
 /// Starts the name of the snapshot that a planned promotion leaves, until the volume is shipped.
 #[doc(hidden)]
 pub const PROMOTED_PREFIX: &str = "shipping/promoted/";
+/// Starts the name of the snapshot from which a new standby copies its seed.
+#[doc(hidden)]
+pub const SEED_PREFIX: &str = "standby/seed";
+/// Starts the names of the snapshots that show whole states of a standby's source.
+#[doc(hidden)]
+pub const STEP_PREFIX: &str = "standby/step";
 /// The most snapshots with those prefixes in one volume.
 pub const MAX_SNAPSHOTS: usize = 64;
 /// The most points in one `StandbyView`.

@@ -21,6 +21,10 @@ pub(crate) fn is_blank(view: &StandbyView) -> bool {
     !view.incomplete && view.mapped_blocks == 0 && snapshots(view, RECEIPTS).is_empty()
 }
 
+fn has_full_pool(views: &[StandbyView]) -> bool {
+    views.iter().any(|view| view.has_full_pool)
+}
+
 impl Group {
     /// A takeover fences a target too, so the caller first checks that the volumes are standbys or blank.
     pub(crate) async fn take_over(volumes: Vec<Volume>) -> Result<Self> {
@@ -51,11 +55,21 @@ impl Group {
         Ok(try_join_all(saves).await.map(drop)?)
     }
 
+    /// Deletes the steps that only save downloads, if a pool refuses writes. Those wait for the space meanwhile.
+    pub(crate) async fn yield_to_full_pool(&mut self) -> Result<()> {
+        let needed = retained(&self.states, false);
+        let has_spare = self.states[0].steps.iter().any(|step| !needed.contains(&step.key));
+        if has_spare && has_full_pool(&views(&self.volumes).await?) {
+            self.prune(false).await?;
+        }
+        Ok(())
+    }
+
     /// Deletes the steps and snapshots that are no longer needed. A deletion is not fenced, so it covers only
     /// snapshots that were listed before a fenced update: none of them can belong to a later owner.
     pub(crate) async fn prune(&mut self, with_anchors: bool) -> Result<()> {
         let views = views(&self.volumes).await?;
-        let mut keys = retained(&self.states, with_anchors);
+        let mut keys = retained(&self.states, with_anchors && !has_full_pool(&views));
         for view in &views {
             for (_, name) in snapshots(view, HOLDS) {
                 keys.extend(name.split_once('/').and_then(|(key, _)| key.parse::<Key>().ok()));

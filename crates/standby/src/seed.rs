@@ -2,6 +2,7 @@
 //!
 //! No name or date shows that the volume still has that state. Only the digest of its content does.
 
+use ballast_api::standby::SEED_PREFIX;
 use ballast_backup::volume::{Change, MAX_IO, Sink as _, Source as _};
 use ballast_backup::{Digest, Erase as _};
 use ballast_backup_volume::{Overwrite, PoolSource};
@@ -11,8 +12,6 @@ use crate::volume::{Volume, select};
 
 /// The label of the backup of a promoted state. Its value is the [`Digest`] of that state.
 pub(crate) const PROMOTED_LABEL: &str = "ballast.promoted";
-/// The folder of the snapshot from which a seed is read.
-const SEEDS: &str = "standby/seed";
 
 /// Returns the snapshot's digest, and writes its data to `copy`.
 pub(crate) async fn read_all(source: &PoolSource, copy: Option<&Overwrite>) -> Result<String> {
@@ -37,9 +36,9 @@ pub(crate) async fn read_all(source: &PoolSource, copy: Option<&Overwrite>) -> R
 
 /// Makes the standby equal to the seed, and returns the digest of what it then holds.
 pub(crate) async fn copy(seed: &Volume, standby: &Overwrite) -> Result<String> {
-    let release = async || seed.delete(select(&seed.view().await?, SEEDS, |_, _| true)).await;
+    let release = async || seed.delete(select(&seed.view().await?, SEED_PREFIX, |_, _| true)).await;
     release().await?;
-    let source = seed.source(seed.take(SEEDS).await?).await?;
+    let source = seed.source(seed.take(SEED_PREFIX).await?).await?;
     let copy = async {
         standby.erase(0..standby.size()).await.map_err(Error::of_volume)?;
         read_all(&source, Some(standby)).await

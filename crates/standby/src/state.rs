@@ -1,6 +1,6 @@
 //! The saved state of a standby volume: [`STATE_MARKER`], and then a [`State`] as JSON.
 
-use ballast_api::standby::STATE_MARKER;
+use ballast_api::standby::{STATE_MARKER, STEP_PREFIX};
 use ballast_api::{SnapshotId, VolumeId};
 use ballast_backup::{Lineage, Position, Traffic};
 use bytes::Bytes;
@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use crate::error::{Error, Problem, Result};
 
 /// The folders of a standby's snapshots. A hold's name goes on with a step's key, and a receipt's with its instant.
-pub(crate) const STEPS: &str = "standby/step";
+pub(crate) const STEPS: &str = STEP_PREFIX;
 pub(crate) const HOLDS: &str = "standby/hold/";
 pub(crate) const WAKES: &str = "standby/wake";
 pub(crate) const RECEIPTS: &str = "standby/promoted/";

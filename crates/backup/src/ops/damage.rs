@@ -13,6 +13,10 @@ use crate::report::Damage;
 use crate::repository::{Repository, Stored};
 use crate::run::Packs;
 
+fn is_affected(manifest: &Manifest, recorded: &BTreeSet<PackId>) -> bool {
+    recorded.iter().any(|pack| manifest.needs(*pack) || *pack == manifest.backup.journal_marker())
+}
+
 impl Repository {
     /// The complete backups that depend on a pack which an earlier operation found damaged, and the checkpoints whose
     /// journal a verification found damaged. It reads no pack.
@@ -28,13 +32,24 @@ impl Repository {
             let recorded = self.recorded_damage(volume).await?;
             for (name, _) in inventory.of(volume, layout::BACKUPS) {
                 if let Stored::Found(manifest) = self.record::<Manifest>(&layout::manifest(&name)).await?
-                    && recorded.iter().any(|pack| manifest.needs(*pack) || *pack == manifest.backup.journal_marker())
+                    && is_affected(&manifest, &recorded)
                 {
                     damaged.push(name);
                 }
             }
         }
         Ok(damaged)
+    }
+
+    /// Fails if [`Self::damaged_backups`] would list this backup of this volume. Without damage, it makes one request.
+    #[doc(hidden)]
+    pub async fn check_recorded_damage(&self, volume_id: &str, name: &BackupName) -> Result<()> {
+        let recorded = self.recorded_damage(self.codec.volume(volume_id)).await?;
+        if !recorded.is_empty() && is_affected(&self.manifest(name).await?, &recorded) {
+            let reason = String::from("an earlier read found damage in its data or its journal");
+            return Err(Error::Corrupt { object: layout::manifest(name), reason });
+        }
+        Ok(())
     }
 
     pub(super) async fn recorded_damage(&self, volume: Id) -> Result<BTreeSet<PackId>> {

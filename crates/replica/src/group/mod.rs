@@ -22,7 +22,7 @@ pub(crate) mod rewind;
 pub mod salvage;
 mod scan;
 pub(crate) mod shedding;
-mod shipping;
+pub(crate) mod shipping;
 mod sizes;
 mod step_down;
 mod steward;

@@ -13,7 +13,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use ballast_api::rewind::{RESTORE_MARKER, REVERT_MARKER};
-use ballast_api::standby::{SHIPPING_PREFIX, is_internal};
+use ballast_api::standby::{SEED_PREFIX, SHIPPING_PREFIX, STEP_PREFIX, is_internal};
 use ballast_api::{BlockCount, Epoch, Lba, SnapshotId, TargetId};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -290,11 +290,15 @@ impl VolumeState {
         })
     }
 
-    /// The snapshots of continuous backups, oldest first.
+    /// The snapshots of continuous backups and of a seed's copy, oldest first.
     pub(crate) fn shipping_snapshots(&self) -> impl Iterator<Item = SnapshotId> {
-        let own =
-            self.snapshots.iter().filter(|note| note.name.starts_with(SHIPPING_PREFIX) && is_internal(&note.name));
-        own.map(|note| note.id)
+        let is_own = |name: &str| name.starts_with(SHIPPING_PREFIX) || name.starts_with(SEED_PREFIX);
+        self.snapshots.iter().filter(move |note| is_own(&note.name) && is_internal(&note.name)).map(|note| note.id)
+    }
+
+    /// Whether it is a standby that has more than its newest state.
+    pub(crate) fn has_spare_steps(&self) -> bool {
+        self.snapshots.iter().filter(|note| note.name.starts_with(STEP_PREFIX) && is_internal(&note.name)).count() > 1
     }
 }
 

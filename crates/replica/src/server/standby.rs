@@ -19,6 +19,7 @@ use super::{group_snapshot, snapshots};
 use crate::group::member::Member;
 use crate::group::members::Members;
 use crate::group::rewind::history;
+use crate::group::shipping::has_full_pool;
 use crate::model::codec::log_id_of;
 use crate::model::rewind::expiry::Rebuild;
 use crate::model::rewind::point::Point;
@@ -110,6 +111,7 @@ impl StandbySnapshots for StandbyService {
         let usage = member.store().usage();
         view.mapped_blocks = usage.mapped;
         view.snapshot_bytes = BlockCount(usage.snapshots).bytes();
+        view.has_full_pool = has_full_pool(&member);
         view.window_s = member.view().policy().map_or(0, |policy| policy.window);
         view.rebuilding = rebuild != Rebuild::None;
         view.rebuild_outrun = rebuild == Rebuild::Outrun;

@@ -116,7 +116,12 @@ impl VolumeView {
         self.versions().back().map(|newest| newest.volume.user_snapshots().collect()).unwrap_or_default()
     }
 
-    /// The snapshots of continuous backups, oldest first.
+    /// See [`VolumeState::has_spare_steps`].
+    pub(crate) fn has_spare_steps(&self) -> bool {
+        self.versions().back().is_some_and(|newest| newest.volume.has_spare_steps())
+    }
+
+    /// See [`VolumeState::shipping_snapshots`].
     pub(crate) fn shipping_snapshots(&self) -> Vec<SnapshotId> {
         self.versions().back().map(|newest| newest.volume.shipping_snapshots().collect()).unwrap_or_default()
     }

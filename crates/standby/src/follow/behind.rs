@@ -3,6 +3,7 @@
 use ballast_backup::volume::BLOCK;
 use ballast_backup::{Repository, Settings, Track};
 
+use super::doubt::doubt;
 use super::planner::pinned;
 use super::route::Route;
 use crate::catalog::{Catalog, Origin};
@@ -15,7 +16,8 @@ use crate::volume::Volume;
 /// A longer journal counts as changed, without being read to its end.
 const MAX_SEGMENTS: usize = 64;
 
-/// The instant of a state in the repository that is newer than the standby's and may have other data.
+/// The instant of a state in the repository that is newer than the standby's and may have other data. It fails if
+/// a backup that the standby cannot follow may be such a state.
 pub async fn newer_state(settings: &Settings, volumes: &[Volume], origins: &[Origin]) -> Result<Option<u64>> {
     let (repository, (views, states)) = (Repository::open(&with_store_timeout(settings)).await?, read(volumes).await?);
     let Some(step) = current(&states, None) else { return Ok(None) };
@@ -39,5 +41,9 @@ pub async fn newer_state(settings: &Settings, volumes: &[Volume], origins: &[Ori
         let is_passed = position.zip(route.position).is_some_and(|(own, other)| own.includes(other));
         route.succeeds(position) || (route.instant_ms > instant_ms && !is_passed)
     };
-    Ok(latest.filter(is_newer).map(|route| route.instant_ms).max().or(has_changed.then_some(instant_ms)))
+    let newer_ms = latest.filter(is_newer).map(|route| route.instant_ms).max().or(has_changed.then_some(instant_ms));
+    match doubt(&catalog, &origins, step, None) {
+        Some(error) if newer_ms.is_none() => Err(error),
+        _ => Ok(newer_ms),
+    }
 }

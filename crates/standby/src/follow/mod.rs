@@ -1,6 +1,7 @@
 //! The follower: keeps a group of volumes equal to the newest state of their sources in a repository.
 
 mod behind;
+mod doubt;
 mod planner;
 mod route;
 mod step;
@@ -177,6 +178,7 @@ impl Follower<'_> {
                 self.planner.list_again();
                 break;
             }
+            group.yield_to_full_pool().await?;
         }
         Ok(())
     }

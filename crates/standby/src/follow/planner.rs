@@ -6,12 +6,13 @@ use std::time::Duration;
 use ballast_backup::{BackupInfo, BackupName, Position, Repository};
 use tokio::time::Instant;
 
+use super::doubt::doubt;
 use super::route::{Route, Start};
 use crate::ancestry::drop_misdated;
 use crate::catalog::{Catalog, Origin};
 use crate::error::{Cause, Error, Problem, Result};
 use crate::state::{Key, State, Step, current};
-use crate::time::{is_in_future, is_suspect};
+use crate::time::is_in_future;
 
 /// Times in polls, so that a test can shorten them together.
 const LIST_EVERY: u32 = 10;
@@ -249,32 +250,8 @@ impl Planner {
 
     fn warn(&self, origins: &[Origin], step: Option<&Step>) -> Option<Error> {
         let Some(step) = step else { return self.until_ms.map(Error::TooEarly) };
-        let mut damaged =
-            origins.iter().filter_map(|it| self.catalog.damaged_between(it, step.instant_ms, self.until_ms));
-        if step.backed_up.is_some()
-            && let Some(name) = damaged.next()
-        {
-            let reason = String::from("it may be a newer backup of this volume; delete it to go on without it");
-            return Some(ballast_backup::Error::Corrupt { object: format!("backups/{name}"), reason }.into());
-        }
-        if self.until_ms.is_some() {
-            return None;
-        }
-        if is_suspect(step.instant_ms) {
-            return Some(Error::Clock(step.instant_ms));
-        }
-        origins
-            .iter()
-            .find_map(|origin| {
-                let newest = &self.catalog.named(origin).pop()?.snapshot;
-                if is_in_future(newest.taken_ms) {
-                    return Some(Error::Clock(newest.taken_ms));
-                }
-                let is_replaced =
-                    newest.taken_ms > step.instant_ms && origin.volume_id.as_ref() != Some(&newest.volume_id);
-                is_replaced.then(|| Error::SourceReplaced(origin.title.clone()))
-            })
-            .or_else(|| self.regrouped(origins, step))
+        let regrouped = || self.until_ms.is_none().then(|| self.regrouped(origins, step)).flatten();
+        doubt(&self.catalog, origins, step, self.until_ms).or_else(regrouped)
     }
 
     /// Call it when no route exists. A member's newer journal then lacks some of the others.

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use ballast_api::SnapshotId;
 use ballast_backup::volume::Source as _;
-use ballast_backup::{BackupInfo, BackupName, CreateRequest, JOURNAL_LABEL, Repository};
+use ballast_backup::{BackupInfo, BackupName, CreateRequest, JOURNAL_LABEL, Position, Repository};
 use ballast_backup_volume::PoolSource;
 
 use super::capture::{Capture, prefix};
@@ -134,6 +134,15 @@ impl Checkpoints<'_> {
         Ok(instant_ms)
     }
 
+    /// Fails if a verification, a restore or a standby has found damage in the checkpoint that [`Self::create`] made.
+    pub(super) async fn check_recorded_damage(&self, position: Position, instant_ms: u64) -> Result<()> {
+        for shipment in self.shipments {
+            let name = shipment.name(instant_ms, &position.suffix())?;
+            self.repository.check_recorded_damage(&shipment.volume.id.to_string(), &name).await?;
+        }
+        Ok(())
+    }
+
     /// Call it after creating the checkpoint of `newest_ms`. It keeps the group's last checkpoint that precedes the
     /// history, and deletes the older ones once that has been read back.
     pub(super) async fn expire(&self, newest_ms: u64, history_ms: u64) -> Result<()> {
@@ -182,8 +191,6 @@ fn precedes(one: &BackupInfo, other: &BackupInfo) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use ballast_backup::Position;
-
     use super::*;
 
     fn checkpoint(position: Position, taken_ms: u64, ancestry: &Ancestry) -> BackupInfo {

@@ -13,6 +13,8 @@ pub(super) struct Lineage {
     /// The volume's newest snapshot in a journal that the repository knows, with that journal's ancestry.
     last: Option<(Position, Ancestry)>,
     since_ms: u64,
+    /// The journals in the repository, oldest first. A journal without a known parent replaces them all.
+    existing: Vec<Position>,
 }
 
 impl Lineage {
@@ -32,7 +34,10 @@ impl Lineage {
         let is_left_over = |own: Position| held.iter().any(|(at, _)| ancestry_of(*at).is_some_and(|it| it.has(own)));
         let is_known = |own: Position| (ancestry_of(own).is_some() || has_successor(own)) && !is_left_over(own);
         let Some(index) = held.iter().rposition(|(own, _)| is_known(*own)) else {
-            return Ok(Self { last: None, since_ms });
+            let mut by_date = checkpoints.to_vec();
+            by_date.sort_by_key(|checkpoint| checkpoint.snapshot.taken_ms);
+            let existing = by_date.iter().filter_map(|checkpoint| checkpoint.journal()).collect();
+            return Ok(Self { last: None, since_ms, existing });
         };
         let (last, is_continuous) = held[index];
         // A newer snapshot shows that this check has passed before.
@@ -48,7 +53,7 @@ impl Lineage {
             }
         }
         let ancestry = ancestry_of(last).cloned().unwrap_or_else(|| Ancestry::since(since_ms));
-        Ok(Self { last: Some((last, ancestry)), since_ms })
+        Ok(Self { last: Some((last, ancestry)), since_ms, existing: Vec::new() })
     }
 
     /// The snapshots from here on are the evidence for the next start.
@@ -61,7 +66,13 @@ impl Lineage {
         let mut ancestry = match self.last.clone() {
             Some((last, ancestry)) if last.suffix() == position.suffix() => ancestry,
             Some((last, ancestry)) => ancestry.after(last),
-            None => Ancestry::since(taken_ms),
+            None => self.existing.iter().fold(Ancestry::since(taken_ms), |ancestry, other| {
+                if other.suffix() == position.suffix() || ancestry.has(*other) {
+                    ancestry
+                } else {
+                    ancestry.after(*other)
+                }
+            }),
         };
         ancestry.since_ms = self.since_ms.min(taken_ms);
         ancestry

@@ -17,7 +17,7 @@ use std::time::Duration;
 
 use ballast_backup::{Position, Repository, Settings};
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep_until, timeout};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use self::capture::Capture;
 pub use self::capture::{has_shipped, prefix as stream_prefix, retain_streams};
@@ -33,6 +33,8 @@ use crate::volume::{Volume, select, views};
 
 /// After this many failures of one upload, the run ends and the repository is opened again.
 const ATTEMPTS: u32 = 8;
+/// The shipper looks for recorded damage after this many intervals, with its next upload.
+const DAMAGE_CHECK_INTERVALS: u32 = 12;
 /// A report does not wait longer for the pools.
 const USAGE_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -347,20 +349,38 @@ impl Shipper<'_> {
         (started, first_ms): (Instant, u64),
         bases: &watch::Sender<Bases>,
     ) -> Result<Infallible> {
-        let mut newest_ms = first_ms.min(now_ms());
+        let (mut instant_ms, mut newest_ms) = (first_ms, first_ms.min(now_ms()));
         loop {
             let history = self.options.history(&bases.borrow().complete);
             let expired = checkpoints.expire(newest_ms, history.as_millis() as u64).await;
             self.progress.send_modify(|report| {
                 report.problem = expired.as_ref().err().map(|error| Problem::redacted(error, &self.settings))
             });
-            let pending =
-                bases.subscribe().wait_for(|bases| bases.pending.is_some()).await.map(|it| it.pending.clone());
+            let (position, mut watched) = (bases.borrow().complete.position, bases.subscribe());
+            let pending = tokio::select! {
+                pending = async { watched.wait_for(|it| it.pending.is_some()).await.map(|it| it.pending.clone()) } => pending,
+                never = self.watch_for_damage(checkpoints, position, instant_ms) => match never {},
+            };
             let Ok(Some(capture)) = pending else { unreachable!("the sender is borrowed, so the wait cannot fail") };
             // A clock that jumps forward must not expire the history.
-            let instant_ms = self.checkpoint(checkpoints, lineages, &capture).await?;
+            instant_ms = self.checkpoint(checkpoints, lineages, &capture).await?;
             newest_ms = instant_ms.min(first_ms + started.elapsed().as_millis() as u64);
             bases.send_replace(Bases { complete: capture, pending: None });
+        }
+    }
+
+    /// Makes damage in the newest checkpoint the shipper's problem, for which even an idle group gets a new one.
+    async fn watch_for_damage(&self, checkpoints: &Checkpoints<'_>, position: Position, instant_ms: u64) -> Infallible {
+        loop {
+            sleep(self.options.interval * DAMAGE_CHECK_INTERVALS).await;
+            // Each upload changes the report.
+            _ = self.progress.subscribe().changed().await;
+            if let Err(error) = checkpoints.check_recorded_damage(position, instant_ms).await
+                && error.cause() == Cause::Damaged
+            {
+                self.progress.send_modify(|report| report.problem = Some(Problem::redacted(&error, &self.settings)));
+                self.report(None).await;
+            }
         }
     }
 }

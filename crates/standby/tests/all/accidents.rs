@@ -2,14 +2,12 @@
 //! recreated sources, changing groups and full pools. `STANDBY_FIRST` and `STANDBY_SEEDS` select other seeds.
 
 use std::collections::BTreeMap;
-use std::ops::Range;
 use std::process::Command;
 use std::sync::Mutex;
 use std::time::Duration;
 
-use ballast_backup::volume::{BLOCK, Changes, Sink, SnapshotInfo, Source, VolumeError};
-use ballast_backup::{BackupInfo, CreateRequest, Repository, Settings};
-use ballast_backup_volume::PoolSource;
+use ballast_backup::volume::{BLOCK, Sink, VolumeError};
+use ballast_backup::{BackupInfo, Repository, Settings};
 use ballast_client::BlockDevice as _;
 use ballast_standby::internal::{Control, ship_until};
 use ballast_standby::{self as standby, Catalog, Cause, Report, Volume};
@@ -41,27 +39,6 @@ impl Sink for Restored {
 
     async fn finish(&self) -> Result<(), VolumeError> {
         Ok(())
-    }
-}
-
-/// A snapshot as a pool with a wrong clock describes it.
-struct Misdated(PoolSource, SnapshotInfo);
-
-impl Source for Misdated {
-    fn info(&self) -> &SnapshotInfo {
-        &self.1
-    }
-
-    async fn has_base(&self, base: &str) -> Result<bool, VolumeError> {
-        self.0.has_base(base).await
-    }
-
-    async fn changes(&self, base: Option<&str>, from: u64) -> Result<Changes, VolumeError> {
-        self.0.changes(base, from).await
-    }
-
-    async fn read(&self, ranges: &[Range<u64>]) -> Result<Bytes, VolumeError> {
-        self.0.read(ranges).await
     }
 }
 
@@ -180,15 +157,7 @@ impl Model {
         self.change().await;
         let skew_ms = [-3_600_000, 60_000, 3_600_000][self.rng.index(3)];
         for backup in self.ship_once().await {
-            let volume = self.world.sources.iter().find(|it| it.id().to_string() == backup.snapshot.volume_id).unwrap();
-            let source = self.world.here.source(volume, backup.snapshot.snapshot_id.parse().unwrap()).await;
-            let taken_ms = backup.snapshot.taken_ms.saturating_add_signed(skew_ms);
-            let mut request = CreateRequest::new(backup.name.as_str().replace(".j", ".misdated.j").parse().unwrap());
-            request.labels.clone_from(&backup.labels);
-            let misdated = Misdated(source, SnapshotInfo { taken_ms, ..backup.snapshot.clone() });
-            self.world.repository.create(&request, &misdated, &|_| {}).await.unwrap();
-            until("the checkpoint is replaced", async || self.world.repository.expire(&backup.name).await.is_ok())
-                .await;
+            self.world.misdate(&backup, skew_ms).await;
         }
         self.excuses.push(Cause::Clock);
         self.allow_full_uploads(2);

@@ -1,12 +1,18 @@
 //! Something always restores, order comes from the data, and protection never harms the source.
 
+use std::time::Duration;
+
+use ballast_api::SnapshotId;
+use ballast_api::control::SnapshotRequest;
 use ballast_api::control::snapshot_request::Action;
 use ballast_backup::internal::Hold;
 use ballast_backup::{Position, Segment};
 use ballast_backup_volume::Revert;
+use ballast_client::{BlockDevice as _, RaftVolume};
 use ballast_standby::internal::{Control, newer_state, ship_until};
 use ballast_standby::{Catalog, Cause, now_ms};
 use tokio::sync::watch;
+use tokio::time::sleep;
 
 use crate::site::request;
 use crate::world::{BLOCKS, LINKS, NEVER, World, checkpoints, flip, origin, settings, ship_once, until};
@@ -173,10 +179,59 @@ async fn the_snapshots_of_a_dead_shipper_yield_to_the_sources_writes() {
             ship_once(&world).await.unwrap();
             assert_eq!(world.here.snapshot_names(&world.sources[0]).await.len(), 1);
             // A pool looks once a second for what could yield.
-            tokio::time::sleep(std::time::Duration::from_secs(3)).await;
+            sleep(Duration::from_secs(3)).await;
         }
     }
     assert_eq!(world.here.snapshot_names(&world.sources[0]).await, [""; 0]);
+}
+
+/// Writes this many MiB, and fails if a write is refused.
+async fn fill(target: &RaftVolume, mib: u64, byte: u8) {
+    for at in 0..mib {
+        target.write(at << 20, vec![byte; 1 << 20].into(), true).await.unwrap();
+    }
+}
+
+#[tokio::test]
+async fn the_older_steps_of_a_standby_yield_to_another_volumes_writes() {
+    let mut world = World::new(1).await;
+    world.grow(0, 8 * 256).await;
+    fill(&world.targets[0], 8, 1).await;
+    let volumes = world.standby().await;
+    let _processes = (world.ship(100, NEVER, NEVER), world.follow(&volumes, None));
+    world.reach(&volumes, now_ms()).await;
+    fill(&world.targets[0], 8, 2).await;
+    world.reach(&volumes, now_ms()).await;
+    // A pool looks once a second for what could yield.
+    sleep(Duration::from_secs(3)).await;
+    fill(&world.there.target(&world.there.create(14 * 256).await).await, 14, 3).await;
+    world.reach(&volumes, now_ms()).await;
+}
+
+#[tokio::test]
+async fn the_snapshot_of_an_abandoned_seed_yields_to_the_seeds_writes() {
+    let world = World::new(1).await;
+    let seed = world.there.create(16 * 256).await;
+    let target = world.there.target(&seed).await;
+    fill(&target, 16, 1).await;
+    let id = SnapshotId::random();
+    let take = SnapshotRequest { name: format!("standby/seed/{id}"), ..request(&seed, Action::Take, id) };
+    world.there.control().change_snapshot(take).await.unwrap();
+    sleep(Duration::from_secs(3)).await;
+    fill(&target, 16, 2).await;
+    assert_eq!(world.there.snapshot_names(&seed).await, [""; 0]);
+}
+
+#[tokio::test]
+async fn a_shipper_reports_a_checkpoint_that_a_verification_has_found_damaged() {
+    let mut world = World::new(1).await;
+    world.write(0..32).await;
+    let _shipper = world.ship(20, NEVER, NEVER);
+    until("a checkpoint exists", async || !checkpoints(&world).await.is_empty()).await;
+    flip(&world.files("data")[0]);
+    let names = world.repository.names().await.unwrap();
+    assert!(!world.repository.verify(&names, &|_| {}).await.unwrap()[0].is_ok());
+    world.shipper_reports(Cause::Damaged).await;
 }
 
 #[tokio::test]

@@ -4,12 +4,12 @@ use std::time::Duration;
 
 use ballast_backup::volume::BLOCK;
 use ballast_client::BlockDevice as _;
-use ballast_standby::internal::{Control, catch_up, ship_until};
-use ballast_standby::{self as standby, ShipOptions, Shipment, Volume, now_ms};
+use ballast_standby::internal::{Control, catch_up, newer_state, ship_until};
+use ballast_standby::{self as standby, Cause, ShipOptions, Shipment, Volume, now_ms};
 use tokio::sync::watch;
 use tokio::time::sleep;
 
-use crate::world::{BLOCKS, LINKS, NEVER, World, follow, follow_every, origin, settings, ship_once};
+use crate::world::{BLOCKS, LINKS, NEVER, World, flip, follow, follow_every, origin, settings, ship_once};
 
 async fn ship_final(world: &World) {
     let (settings, shipments, options) = world.shipping(NEVER, NEVER, NEVER);
@@ -37,6 +37,60 @@ async fn a_state_is_final_only_until_the_source_is_written_or_shipped_again() {
     world.reach(&volumes, now_ms() + 500).await;
     assert!(!world.status(&volumes).await.is_final);
     shipper.abort();
+}
+
+/// A standby with a final state, whose follower has stopped.
+async fn abandoned_switchover() -> (World, Vec<Volume>) {
+    let mut world = World::new(1).await;
+    world.write(0..4).await;
+    ship_final(&world).await;
+    let volumes = world.standby().await;
+    let _follower = world.follow(&volumes, None);
+    world.wait(&volumes, |status| status.is_final).await;
+    assert_eq!(newer(&world, &volumes).await, Ok(None));
+    (world, volumes)
+}
+
+async fn newer(world: &World, volumes: &[Volume]) -> Result<Option<u64>, Cause> {
+    newer_state(&settings(world.path(LINKS[1])), volumes, &[origin("disk0.".into())]).await.map_err(|it| it.cause())
+}
+
+/// Both a promotion's own check and a running follower must object.
+async fn expect_doubt(world: &World, volumes: &[Volume], cause: Cause) {
+    assert_eq!(newer(world, volumes).await, Err(cause));
+    let _follower = world.follow(volumes, None);
+    world.stall(volumes, cause).await;
+}
+
+#[tokio::test]
+async fn a_final_state_is_doubted_beside_a_later_upload_that_cannot_be_followed() {
+    let (mut world, volumes) = abandoned_switchover().await;
+    world.sources[0] = world.here.create(BLOCKS).await;
+    ship_final(&world).await;
+    expect_doubt(&world, &volumes, Cause::SourceReplaced).await;
+
+    let (world, volumes) = abandoned_switchover().await;
+    // The names of checkpoints have the second.
+    sleep(Duration::from_secs(1)).await;
+    let later = ship_once(&world).await.unwrap();
+    flip(&world.path(&format!("repository/backups/{}", later.name)));
+    expect_doubt(&world, &volumes, Cause::Damaged).await;
+
+    let (world, volumes) = abandoned_switchover().await;
+    world.misdate(&ship_once(&world).await.unwrap(), 3_600_000).await;
+    expect_doubt(&world, &volumes, Cause::Clock).await;
+}
+
+#[tokio::test]
+async fn a_source_without_its_snapshots_replaces_a_final_state_despite_a_slow_clock() {
+    let (mut world, volumes) = abandoned_switchover().await;
+    standby::retain_streams(&world.sources[0], &[]).await.unwrap();
+    world.write(4..8).await;
+    world.misdate(&ship_once(&world).await.unwrap(), -3_600_000).await;
+    assert!(newer(&world, &volumes).await.unwrap().is_some());
+    let _follower = world.follow(&volumes, None);
+    world.wait(&volumes, |status| !status.is_final).await;
+    assert_eq!(world.version_of(&world.shown(&volumes).await.0), Some(world.last_version()));
 }
 
 /// Returns the bytes that the first site has downloaded.

@@ -7,13 +7,15 @@ use std::time::Duration;
 
 use ballast_api::SnapshotId;
 use ballast_api::control::RewindWindowRequest;
-use ballast_backup::volume::BLOCK;
+use ballast_backup::volume::{BLOCK, Changes, SnapshotInfo, Source, VolumeError};
 use ballast_backup::{BackupInfo, CreateRequest, Location, Repository, Settings};
+use ballast_backup_volume::PoolSource;
 use ballast_client::{BlockDevice as _, RaftVolume};
 use ballast_rpc::group_snapshot::{self, Member};
 use ballast_standby::internal::{Control, ship_until};
 use ballast_standby::{self as standby, Cause, FollowOptions, Origin, ShipOptions, Shipment, Status, Volume, now_ms};
 use ballast_test_support::Rng;
+use bytes::Bytes;
 use tempfile::TempDir;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
@@ -41,6 +43,27 @@ impl Drop for Process {
 struct Version {
     images: Vec<Image>,
     during: Range<u64>,
+}
+
+/// A snapshot as a pool with a wrong clock describes it.
+struct Misdated(PoolSource, SnapshotInfo);
+
+impl Source for Misdated {
+    fn info(&self) -> &SnapshotInfo {
+        &self.1
+    }
+
+    async fn has_base(&self, base: &str) -> Result<bool, VolumeError> {
+        self.0.has_base(base).await
+    }
+
+    async fn changes(&self, base: Option<&str>, from: u64) -> Result<Changes, VolumeError> {
+        self.0.changes(base, from).await
+    }
+
+    async fn read(&self, ranges: &[Range<u64>]) -> Result<Bytes, VolumeError> {
+        self.0.read(ranges).await
+    }
 }
 
 pub(crate) struct World {
@@ -163,6 +186,18 @@ impl World {
             backups.push(eventually(create).await.backup);
         }
         backups
+    }
+
+    /// Replaces a checkpoint with the one that a source with a wrong clock would have made.
+    pub(crate) async fn misdate(&self, backup: &BackupInfo, skew_ms: i64) {
+        let volume = self.sources.iter().find(|it| it.id().to_string() == backup.snapshot.volume_id).unwrap();
+        let source = self.here.source(volume, backup.snapshot.snapshot_id.parse().unwrap()).await;
+        let taken_ms = backup.snapshot.taken_ms.saturating_add_signed(skew_ms);
+        let mut request = CreateRequest::new(backup.name.as_str().replace(".j", ".misdated.j").parse().unwrap());
+        request.labels.clone_from(&backup.labels);
+        let misdated = Misdated(source, SnapshotInfo { taken_ms, ..backup.snapshot.clone() });
+        self.repository.create(&request, &misdated, &|_| {}).await.unwrap();
+        until("the checkpoint is replaced", async || self.repository.expire(&backup.name).await.is_ok()).await;
     }
 
     pub(crate) async fn delete(&self, backup: &BackupInfo) {

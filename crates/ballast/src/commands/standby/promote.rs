@@ -6,7 +6,7 @@
 
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, bail, ensure};
+use anyhow::{bail, ensure};
 use ballast_local::datadir::DataDir;
 use ballast_local::protocol::set_standby_stage;
 use ballast_local::standby::{Placement, Stage};
@@ -80,8 +80,12 @@ async fn wait_until_final(dir: &DataDir, group: &[Placement]) -> anyhow::Result<
     let deadline = Instant::now() + FINAL_TIMEOUT;
     loop {
         let status = ballast_standby::status(&connect(dir, group)).await?;
-        if status.is_final && behind::newer_ms(dir, group).await.context("cannot check the repository")?.is_none() {
-            return Ok(());
+        if status.is_final {
+            match behind::newer_ms(dir, group).await {
+                Ok(None) => return Ok(()),
+                Ok(Some(_)) => {}
+                Err(error) => bail!("the repository may have newer data, so the standby was not promoted: {error:#}"),
+            }
         }
         let advice = match status.problem {
             _ if !is_followed(dir, group)? => String::from("no follower runs"),
