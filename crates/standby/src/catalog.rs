@@ -92,13 +92,27 @@ impl Catalog {
 
     /// An unreadable manifest that may show the volume between these instants. Default names sort by their time.
     pub(crate) fn damaged_between(&self, origin: &Origin, after_ms: u64, until_ms: Option<u64>) -> Option<&BackupName> {
-        let prefix = origin.volume_name.as_ref().map_or(origin.prefix.clone(), |name| format!("{name}-2"));
+        let between = |prefix: &str| self.damaged_with_prefix(origin, prefix, after_ms, until_ms);
+        match &origin.volume_name {
+            // Local mode has one series of names for backups, and one for checkpoints.
+            Some(name) => between(&format!("{name}-2")).or_else(|| between(&format!("{name}.ship.2"))),
+            None => between(&origin.prefix),
+        }
+    }
+
+    fn damaged_with_prefix(
+        &self,
+        origin: &Origin,
+        prefix: &str,
+        after_ms: u64,
+        until_ms: Option<u64>,
+    ) -> Option<&BackupName> {
         let mut named = self.named(origin);
-        named.retain(|backup| backup.name.as_str().starts_with(&prefix));
+        named.retain(|backup| backup.name.as_str().starts_with(prefix));
         let before = named.iter().rfind(|backup| backup.snapshot.taken_ms <= after_ms);
         let after = named.iter().find(|backup| until_ms.is_some_and(|until| backup.snapshot.taken_ms > until));
         self.damaged.iter().find(|name| {
-            name.as_str().starts_with(&prefix)
+            name.as_str().starts_with(prefix)
                 && before.is_none_or(|backup| backup.name < **name)
                 && after.is_none_or(|backup| **name < backup.name)
         })
@@ -156,5 +170,21 @@ impl Catalog {
         let mut sets = self.sets(origins)?;
         drop_misdated(&mut sets);
         sets.pop().ok_or(Error::NotAGroup)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_damaged_manifest_is_found_under_both_kinds_of_local_names() {
+        let origin = Origin { volume_name: Some(String::from("v")), ..Origin::default() };
+        let is_found = |name: &str| {
+            Catalog::default().with_damaged(vec![name.parse().unwrap()]).damaged_between(&origin, 0, None).is_some()
+        };
+        let names =
+            ["v-20270105-090000", "v.ship.20270105-090000.j4384ad060d1f", "v2.ship.20270105-090000.j4384ad060d1f"];
+        assert_eq!(names.map(is_found), [true, true, false]);
     }
 }

@@ -1,13 +1,22 @@
 //! The snapshots of a continuous backup. Each is named `shipping/STREAM/JOURNAL/NUMBER/ID`.
 
+use std::time::Duration;
+
 use ballast_api::SnapshotId;
 use ballast_api::control::StandbyView;
+use ballast_api::rewind::MAX_PAUSE_MS;
 use ballast_api::standby::SHIPPING_PREFIX;
 use ballast_backup::Position;
 use ballast_rpc::group_snapshot::{self, Member};
+use tokio::time::{Instant, sleep};
+use tonic::Code;
 
 use crate::error::{Error, Result};
 use crate::volume::{Volume, select, snapshots, views};
+
+/// A volume refuses a pause during another one, and for a while after it.
+const CONFLICT_TIMEOUT: Duration = Duration::from_millis(4 * MAX_PAUSE_MS as u64);
+const CONFLICT_PAUSE: Duration = Duration::from_millis(250);
 
 /// Snapshots of all volumes at one instant.
 #[derive(Clone, Debug)]
@@ -52,11 +61,7 @@ pub(super) async fn take(volumes: &[Volume], prefix: &str, position: Position) -
     let snapshots = if let [volume] = volumes {
         vec![volume.take(&folder).await?]
     } else {
-        let name = format!("{folder}/{}", SnapshotId::random());
-        let member = |volume: &Volume| Member::new(volume.id, volume.leader(), SnapshotId::random(), name.clone());
-        let members: Vec<Member> = volumes.iter().map(member).collect();
-        group_snapshot::take(&members).await?;
-        members.iter().map(|member| member.snapshot).collect()
+        take_together(volumes, &folder).await?
     };
     // A revert takes the volume over, so the epoch also shows one that has already ended.
     for ((volume, before), after) in volumes.iter().zip(&before).zip(views(volumes).await?) {
@@ -66,6 +71,27 @@ pub(super) async fn take(volumes: &[Volume], prefix: &str, position: Position) -
     }
     let window_s = before.iter().map(|view| view.window_s).max().unwrap_or(0);
     Ok(Capture { position, snapshots, window_s, blocks: before.iter().map(|view| view.blocks).sum() })
+}
+
+/// It waits for another group snapshot, or for the pause of one whose process was killed. A shipper that is stopping
+/// has no later attempt.
+async fn take_together(volumes: &[Volume], folder: &str) -> Result<Vec<SnapshotId>> {
+    let deadline = Instant::now() + CONFLICT_TIMEOUT;
+    loop {
+        let name = format!("{folder}/{}", SnapshotId::random());
+        let member = |volume: &Volume| Member::new(volume.id, volume.leader(), SnapshotId::random(), name.clone());
+        let members: Vec<Member> = volumes.iter().map(member).collect();
+        match group_snapshot::take(&members).await {
+            Ok(_) => return Ok(members.iter().map(|member| member.snapshot).collect()),
+            Err(group_snapshot::Error::Member { status, .. })
+                if status.code() == Code::Aborted && Instant::now() < deadline => {}
+            Err(error) => return Err(error.into()),
+        }
+        for (volume, member) in volumes.iter().zip(&members) {
+            volume.delete(vec![member.snapshot]).await?;
+        }
+        sleep(CONFLICT_PAUSE).await;
+    }
 }
 
 /// The newest capture that is whole and includes one of `wanted`.

@@ -2,6 +2,9 @@
 
 use std::time::Duration;
 
+use ballast_api::SnapshotId;
+use ballast_api::control::PauseRequest;
+use ballast_api::rewind::MAX_PAUSE_MS;
 use ballast_backup::volume::BLOCK;
 use ballast_client::BlockDevice as _;
 use ballast_standby::internal::{Control, catch_up, newer_state, ship_until};
@@ -9,7 +12,7 @@ use ballast_standby::{self as standby, Cause, ShipOptions, Shipment, Volume, now
 use tokio::sync::watch;
 use tokio::time::sleep;
 
-use crate::world::{BLOCKS, LINKS, NEVER, World, flip, follow, follow_every, origin, settings, ship_once};
+use crate::world::{BLOCKS, LINKS, NEVER, World, flip, follow, follow_every, origin, settings, ship_once, until};
 
 async fn ship_final(world: &World) {
     let (settings, shipments, options) = world.shipping(NEVER, NEVER, NEVER);
@@ -37,6 +40,17 @@ async fn a_state_is_final_only_until_the_source_is_written_or_shipped_again() {
     world.reach(&volumes, now_ms() + 500).await;
     assert!(!world.status(&volumes).await.is_final);
     shipper.abort();
+}
+
+#[tokio::test]
+async fn a_final_upload_outwaits_the_pause_of_a_killed_group_snapshot() {
+    let world = World::new(2).await;
+    ship_once(&world).await.unwrap();
+    let (volume, snapshot) = (world.sources[1].id().to_bytes(), SnapshotId::random().to_bytes());
+    let pause = PauseRequest { volume, snapshot, limit_ms: MAX_PAUSE_MS, ..PauseRequest::default() };
+    until("the volume is paused", async || world.here.control().pause_writes(pause.clone()).await.is_ok()).await;
+    ship_final(&world).await;
+    assert_eq!(world.repository.names().await.unwrap().len(), 4);
 }
 
 /// A standby with a final state, whose follower has stopped.
