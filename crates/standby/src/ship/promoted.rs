@@ -4,7 +4,7 @@ use ballast_api::standby::PROMOTED_PREFIX;
 use ballast_backup::volume::Source as _;
 use ballast_backup::{BackupInfo, CreateRequest, Repository};
 
-use super::checkpoint::Shipment;
+use super::shipment::Shipment;
 use crate::error::{Error, Result};
 use crate::seed::{PROMOTED_LABEL, read_all};
 use crate::volume::select;

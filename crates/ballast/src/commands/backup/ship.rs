@@ -16,14 +16,12 @@ use tokio::sync::watch;
 use super::create::{create_repository, last_backup, repository_tags};
 use super::local::refuse_standby;
 use super::plan::checkpoint_prefix;
-use super::status;
+use super::status::{self, SHIPPING, shipping_to};
 use crate::cli::backup::{ShipArgs, UnshipArgs};
 use crate::commands::StopSignals;
 use crate::commands::continuous::{StateLog, check_group, connect, locate, lock, names, share, supervise};
 use crate::output::{command, progress};
 
-/// All shippers of a volume share this lock, and `unship` needs it alone.
-const SHIPPING: &str = "ship";
 const STATUS_TIMEOUT: Duration = Duration::from_secs(10);
 const REOPEN_PAUSE: Duration = Duration::from_secs(5);
 /// How long the last upload may take. systemd waits 90 s for a service to stop.
@@ -91,11 +89,6 @@ async fn are_unused(dir: &DataDir, names: &[VolumeName]) -> bool {
     let Ok(Ok(status)) = tokio::time::timeout(STATUS_TIMEOUT, detailed_status(dir)).await else { return false };
     let volumes = &status.report.volumes;
     names.iter().all(|name| volumes.iter().any(|volume| volume.name == name.as_str() && volume.sessions == Some(0)))
-}
-
-/// The lock of a volume's shipper to one repository.
-pub(super) fn shipping_to(repository_tag: &str) -> String {
-    format!("{SHIPPING}-{repository_tag}")
 }
 
 fn stream(repository_tag: &str) -> String {

@@ -11,10 +11,12 @@ use ballast_standby::{Report, now_ms, rfc3339};
 use serde::{Deserialize, Serialize};
 
 use super::list::printable;
-use super::ship::shipping_to;
 use crate::cli::ReadArgs;
 use crate::commands::continuous::share;
 use crate::output::show;
+
+/// All shippers of a volume share this lock, and `unship` needs it alone.
+pub(super) const SHIPPING: &str = "ship";
 
 /// What a shipper stores for each of its volumes.
 #[derive(Serialize, Deserialize)]
@@ -36,6 +38,11 @@ struct Upload {
 struct Shipped {
     volume: VolumeName,
     uploads: Vec<Upload>,
+}
+
+/// The lock of a volume's shipper to one repository.
+pub(super) fn shipping_to(repository_tag: &str) -> String {
+    format!("{SHIPPING}-{repository_tag}")
 }
 
 fn read(path: &std::path::Path) -> Option<Stored> {
