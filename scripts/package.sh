@@ -60,6 +60,11 @@ fi
 install -D -m 755 "$binary" "$work/$name/bin/ballast"
 ln -s ballast "$work/$name/bin/kubectl-ballast"
 ln -s ballast "$work/$name/bin/kubectl_complete-ballast"
+install -D -m 644 "$root/examples/ballast.service" "$work/$name/lib/systemd/system/ballast.service"
+# The program writes its own man pages, so one for another architecture needs an emulator.
+emulator=$(command -v "qemu-$([ "$architecture" = arm64 ] && echo aarch64 || echo x86_64)" || true)
+"$binary" man "$work/$name/share/man/man1" 2>/dev/null || { [ -n "$emulator" ] && "$emulator" "$binary" man "$work/$name/share/man/man1"; } ||
+  echo "package.sh: the archive has no man pages, because $binary does not run here; install qemu-user" >&2
 cp -r "$root"/{LICENSE,README.md,CHANGELOG.md,docs,examples} "$work/$name/"
 tar --create --directory "$work" --sort=name --mtime=@0 --owner=0 --group=0 --numeric-owner "$name" |
   gzip --no-name >"$work/release/$name.tar.gz"

@@ -39,7 +39,7 @@ script="trap 'kill -9 \$(jobs -p) 2>/dev/null || true' EXIT
 ${blocks//127.0.0.1/$address}"
 
 if TMPDIR=$work timeout --kill-after=10 300 bash -ex -o pipefail -c "$script" >"$work/output" 2>&1 &&
-  grep -q '^read 1048576/1048576 bytes' "$work/output"; then
+  grep -q '^read 1048576/1048576 bytes' "$work/output" && grep -q '^db .* Degraded ' "$work/output"; then
   echo "test $PAGE ... ok"
   echo "test result: ok. 1 passed; 0 failed; 0 ignored"
 else

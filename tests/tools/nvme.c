@@ -13,7 +13,6 @@
 #include <sys/param.h>
 
 #define KEEP_ALIVE_MS 1000
-#define NSID 1u
 #define PAGE 4096u
 #define ADMIN_ENTRIES 32u
 #define CONNECT_BYTES 1024u
@@ -51,6 +50,7 @@ struct nvme {
 	struct controller controllers[MAX_PORTALS];
 	uint64_t host_id[2];
 	unsigned char nguid[16];
+	uint32_t nsid; /* as first reported; like a mounted file system, the host never switches to another */
 	struct io *first, *last; /* commands that wait for an entry of the queue */
 };
 
@@ -100,7 +100,7 @@ static struct command step_command(struct controller *c)
 	case IDENTIFY_CONTROLLER: return (struct command){ .dword = { IDENTIFY, [10] = 1 }, .length = PAGE };
 	case SET_QUEUES: return (struct command){ .dword = { SET_FEATURES, [10] = FEATURE_QUEUES } };
 	case SET_EVENTS: return (struct command){ .dword = { SET_FEATURES, [10] = FEATURE_EVENTS, ANA_CHANGE_EVENTS } };
-	case IDENTIFY_NAMESPACE: return (struct command){ .dword = { IDENTIFY, NSID }, .length = PAGE };
+	case IDENTIFY_NAMESPACE: return (struct command){ .dword = { IDENTIFY, c->session->nvme->nsid }, .length = PAGE };
 	case READ_ANA:
 		return (struct command){ .dword = { GET_LOG_PAGE, ~0u, [10] = LOG_ANA | (c->ana_bytes / 4 - 1) << 16 },
 					 .length = c->ana_bytes };
@@ -157,8 +157,11 @@ static enum step next_step(struct controller *c, uint32_t result)
 		/* The only namespace is in the first group that has any. */
 		c->ana = ANA_UNKNOWN;
 		for (uint32_t at = 16; at + 32 <= c->ana_bytes && c->ana == ANA_UNKNOWN; at += 32)
-			if (nvme_field(c->page, at + 4, 4))
+			if (nvme_field(c->page, at + 4, 4)) {
 				c->ana = c->page[at + 16] & 15;
+				if (!c->session->nvme->nsid)
+					c->session->nvme->nsid = (uint32_t)nvme_field(c->page, at + 32, 4);
+			}
 		return is_accessible(c) && !c->identified ? IDENTIFY_NAMESPACE : LIVE;
 	case IDENTIFY_NAMESPACE:
 		read_namespace(c);
@@ -252,20 +255,20 @@ static void advance(struct controller *c, uint64_t now)
 	}
 }
 
-static struct command io_command(struct io *io)
+static struct command io_command(struct io *io, uint32_t nsid)
 {
 	uint32_t low = (uint32_t)io->lba, high = (uint32_t)(io->lba >> 32);
 	bool writes = io->kind == IO_WRITE;
 
 	if (io->kind == IO_SYNC)
-		return (struct command){ .dword = { FLUSH, NSID }, .owner = io };
+		return (struct command){ .dword = { FLUSH, nsid }, .owner = io };
 	if (io->kind == IO_UNMAP) {
 		memcpy(io->range, (uint32_t[]){ 0, io->sectors, low, high }, sizeof io->range);
-		return (struct command){ .dword = { DATASET_MANAGEMENT, NSID, [11] = DEALLOCATE },
+		return (struct command){ .dword = { DATASET_MANAGEMENT, nsid, [11] = DEALLOCATE },
 					 .data = io->range, .length = sizeof io->range, .writes = true, .owner = io };
 	}
 	return (struct command){
-		.dword = { writes ? WRITE : READ, NSID, [10] = low, high, (io->sectors - 1) | (writes && io->fua ? FUA : 0) },
+		.dword = { writes ? WRITE : READ, nsid, [10] = low, high, (io->sectors - 1) | (writes && io->fua ? FUA : 0) },
 		.data = io->buffer, .length = io->sectors * SECTOR, .writes = writes, .owner = io,
 	};
 }
@@ -286,7 +289,7 @@ static unsigned prepare(struct initiator *s, struct pollfd *fds)
 	struct nvme *host = s->nvme;
 
 	for (; path && host->first && path->io.outstanding < path->last_entry; host->first = host->first->next)
-		queue_submit(&path->io, io_command(host->first));
+		queue_submit(&path->io, io_command(host->first, host->nsid));
 	for (unsigned i = 0; i < s->portals; i++) {
 		fds[2 * i] = queue_send(&host->controllers[i].io);
 		fds[2 * i + 1] = queue_send(&host->controllers[i].admin);

@@ -1,6 +1,6 @@
 //! The names and keys that NVMe/TCP hosts and targets must agree on.
 
-use data_encoding::BASE64;
+use data_encoding::{BASE64, HEXLOWER};
 use sha2::{Digest as _, Sha256};
 
 /// The port that a target listens on.
@@ -13,6 +13,23 @@ pub const MODEL: &str = "Ballast volume";
 pub const HOST_PREFIX: &str = "nqn.2016-09.com.openebs.cstor.host:";
 
 const KEY_PREFIX: &str = "DHHC-1:";
+const PROOF_SEPARATOR: &str = ":secret-";
+
+/// What a host without DH-HMAC-CHAP appends to its NQN instead. It does not reveal the attachment's key.
+#[doc(hidden)]
+pub fn host_proof(secret: &[u8]) -> String {
+    let digest = Sha256::new().chain_update(PROOF_SEPARATOR).chain_update(secret).finalize();
+    format!("{PROOF_SEPARATOR}{}", HEXLOWER.encode(&digest[..16]))
+}
+
+/// Splits a host NQN into the name that may be shown, and its [`host_proof`] if it has one.
+#[doc(hidden)]
+pub fn split_host(nqn: &str) -> (&str, Option<&str>) {
+    match nqn.find(PROOF_SEPARATOR).filter(|_| nqn.starts_with(HOST_PREFIX)) {
+        Some(at) => (&nqn[..at], Some(&nqn[at..])),
+        None => (nqn, None),
+    }
+}
 
 /// A DH-HMAC-CHAP secret (NVMe Base 2.0 section 8.13.5.8). Deliberately not `Debug`.
 #[derive(Clone, PartialEq, Eq)]

@@ -3,9 +3,10 @@
 mod container;
 
 use std::fs::{self, File, Metadata};
-use std::io::{self, Seek as _, SeekFrom};
+use std::io::{self, Read as _, Seek as _, SeekFrom};
 use std::num::NonZeroU64;
 use std::ops::Range;
+use std::os::fd::AsFd as _;
 use std::os::unix::fs::{FileExt as _, FileTypeExt as _, MetadataExt as _};
 use std::path::Path;
 
@@ -31,7 +32,7 @@ pub enum ImageError {
     #[error("{0}")]
     Open(io::Error),
     /// A pipe has no size, and a volume needs one before the first write.
-    #[error("it is neither a regular file nor a block device; save a stream to a file first")]
+    #[error("it is neither a regular file nor a block device; to import a stream, give its length with --size")]
     NotSeekable,
     /// The kernel or another process holds the device exclusively.
     #[error("the device is in use; unmount it and its partitions, and stop any RAID, LVM or swap on it")]
@@ -67,6 +68,10 @@ pub enum ImageError {
     /// Like [`Self::NotRaw`], with the name of a less common format.
     #[error("its format looks like {0}, not a raw image; unpack it, or add --raw to copy its bytes as they are")]
     Packed(String),
+    /// The program that writes a stream may have failed.
+    #[doc(hidden)]
+    #[error("the stream does not have the {0} bytes that --size gives")]
+    WrongLength(u64),
 }
 
 impl From<Errno> for ImageError {
@@ -81,6 +86,8 @@ pub struct Image {
     file: File,
     opened: Metadata,
     len: u64,
+    /// The first bytes of a stream, which were read to check its format. `None` if the image is seekable.
+    stream_head: Option<Vec<u8>>,
 }
 
 impl Image {
@@ -98,21 +105,38 @@ impl Image {
         };
         let opened = file.metadata().map_err(ImageError::Open)?;
         let len = file.seek(SeekFrom::End(0)).map_err(ImageError::Open)?;
-        let image = Self { file, opened, len };
+        let image = Self { file, opened, len, stream_head: None };
         if len == 0 {
             return Err(ImageError::Empty);
         }
         if !is_raw {
             let (head, tail) = (image.read(0..len.min(512))?, image.read(len.saturating_sub(512)..len)?);
-            if let Some(Container { format, advice }) =
-                container::detect(&head, &tail).or_else(|| container::by_name(path))
-            {
-                return Err(ImageError::NotRaw { format, advice });
-            }
-            if let Some(format) = container::packed_format(&head) {
-                return Err(ImageError::Packed(format.name().to_owned()));
-            }
+            check_format(path, &head, &tail)?;
         }
+        Ok(image)
+    }
+
+    /// Like [`Self::open`], for a pipe, or for standard input if the path is `-`. It must have exactly `len` bytes,
+    /// because nothing else shows that its writer has not failed.
+    #[doc(hidden)]
+    pub fn open_stream(path: &Path, len: u64, is_raw: bool) -> Result<Self, ImageError> {
+        let file = match path.to_str() {
+            Some("-") => io::stdin().as_fd().try_clone_to_owned().map(File::from),
+            _ => File::open(path),
+        };
+        let file = file.map_err(ImageError::Open)?;
+        let opened = file.metadata().map_err(ImageError::Open)?;
+        // These get the checks for a device in use, and for changes during the copy.
+        if path != "-" && (opened.is_file() || opened.file_type().is_block_device()) {
+            return Self::open(path, is_raw)
+                .and_then(|image| if image.len == len { Ok(image) } else { Err(ImageError::WrongLength(len)) });
+        }
+        let mut image = Self { file, opened, len, stream_head: Some(Vec::new()) };
+        let head = image.read(0..len.min(512))?;
+        if !is_raw {
+            check_format(Path::new("-"), &head, &[])?;
+        }
+        image.stream_head = Some(head);
         Ok(image)
     }
 
@@ -162,6 +186,13 @@ impl Image {
             };
             data_runs(chunk).into_iter().chain(std::iter::once(chunk.len()..chunk.len())).map(piece).all(send)
         })?;
+        if self.stream_head.is_some() {
+            return match (&self.file).take(1).read_to_end(&mut Vec::new()) {
+                Ok(0) => Ok(()),
+                Ok(_) => Err(ImageError::WrongLength(self.len)),
+                Err(error) => Err(ImageError::Read { offset: self.len, error }),
+            };
+        }
         // Writes to a device leave no time stamp, and exclusive use does not keep out a plain writer.
         let is_same = if self.opened.is_file() {
             let stamp = |of: &Metadata| (of.len(), of.mtime(), of.mtime_nsec(), of.ctime(), of.ctime_nsec());
@@ -176,7 +207,11 @@ impl Image {
     fn scan(&self, mut visit: impl FnMut(u64, &Bytes) -> bool) -> Result<u32, ImageError> {
         let (mut offset, mut checksum) = (0, crc32fast::Hasher::new());
         while offset < self.len {
-            match rustix::fs::seek(&self.file, rustix::fs::SeekFrom::Data(offset)) {
+            let next_data = match self.stream_head {
+                Some(_) => Ok(offset),
+                None => rustix::fs::seek(&self.file, rustix::fs::SeekFrom::Data(offset)),
+            };
+            match next_data {
                 Ok(data) if data < self.len => offset = offset.max(data - data % BLOCK),
                 Ok(_) | Err(Errno::NXIO) => break,
                 // Devices and some file systems cannot tell.
@@ -197,12 +232,26 @@ impl Image {
 
     fn read(&self, range: Range<u64>) -> Result<Vec<u8>, ImageError> {
         let mut bytes = vec![0; (range.end - range.start) as usize];
-        match self.file.read_exact_at(&mut bytes, range.start) {
+        let read = match &self.stream_head {
+            // A stream is read once, in order.
+            Some(head) => head.get(range.start as usize..).unwrap_or_default().chain(&self.file).read_exact(&mut bytes),
+            None => self.file.read_exact_at(&mut bytes, range.start),
+        };
+        match read {
             Ok(()) => Ok(bytes),
-            Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Err(ImageError::Changed),
+            Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => {
+                Err(if self.stream_head.is_some() { ImageError::WrongLength(self.len) } else { ImageError::Changed })
+            }
             Err(error) => Err(ImageError::Read { offset: range.start, error }),
         }
     }
+}
+
+fn check_format(path: &Path, head: &[u8], tail: &[u8]) -> Result<(), ImageError> {
+    if let Some(Container { format, advice }) = container::detect(head, tail).or_else(|| container::by_name(path)) {
+        return Err(ImageError::NotRaw { format, advice });
+    }
+    container::packed_format(head).map_or(Ok(()), |format| Err(ImageError::Packed(format.name().to_owned())))
 }
 
 /// Data to write, or without data only a report of progress.

@@ -30,7 +30,7 @@ fn main() -> ExitCode {
         if let Some(result) = run_as_plugin() {
             return result;
         }
-        commands::run(cli::parse_and_confirm()?)
+        commands::run(cli::saved::restore(cli::parse_and_confirm()?, std::env::args_os().collect())?)
     };
     match run() {
         Ok(()) => ExitCode::SUCCESS,

@@ -1,5 +1,6 @@
 //! `ballast up` with real child processes: startup, use, crashes, restart and shutdown.
 
+mod service;
 mod terminal;
 
 use std::io::{BufRead as _, BufReader, Write as _};

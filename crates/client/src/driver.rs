@@ -203,7 +203,7 @@ impl Client {
                 let exchange = sent.map(|sent| Exchange { sent, answered: now });
                 _ = ticket.send(Completion { result, exchange });
             }
-            Action::Capacity(blocks) => _ = self.shared.blocks.fetch_max(blocks.0, Ordering::AcqRel),
+            Action::Capacity(blocks) => self.shared.learn_capacity(blocks),
             Action::SavedState(state) => _ = self.shared.saved.send_replace(Some(Saved::decode(state))),
             Action::Connect { pool, at, pause } => {
                 // Prefer the hinted endpoint. The listed endpoint is tried later, in round-robin order.

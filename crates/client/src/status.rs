@@ -1,6 +1,6 @@
 //! The state that the driver publishes for the volume's handle.
 
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use ballast_api::{BlockCount, Epoch, PoolId};
 use tokio::sync::watch;
@@ -58,8 +58,10 @@ pub struct VolumeStats {
 /// State shared by a volume's handle and its driver.
 pub(crate) struct Shared {
     pub(crate) name: String,
-    /// Capacity in blocks; never decreases.
+    /// Capacity in blocks. It never decreases once the volume has been taken over.
     pub(crate) blocks: AtomicU64,
+    /// The capacity that the caller gave.
+    configured: BlockCount,
     /// The state, the epoch and the leader.
     pub(crate) status: watch::Sender<(VolumeState, Epoch, Option<PoolId>)>,
     pub(crate) retries: AtomicU64,
@@ -72,9 +74,45 @@ impl Shared {
         Self {
             name,
             blocks: AtomicU64::new(blocks.0),
+            configured: blocks,
             status: watch::Sender::new((VolumeState::Opening, Epoch(0), None)),
             retries: AtomicU64::new(0),
             saved: watch::Sender::new(None),
         }
+    }
+
+    /// Takes the capacity that a leader reports. At the takeover, that also corrects a configured one which is too large.
+    pub(crate) fn learn_capacity(&self, reported: BlockCount) {
+        let BlockCount(configured) = self.configured;
+        let is_takeover = self.saved.borrow().is_none();
+        // An expansion since then may be newer than the report.
+        let correct = || self.blocks.compare_exchange(configured, reported.0, Ordering::AcqRel, Ordering::Acquire);
+        if is_takeover && (1..configured).contains(&reported.0) && correct().is_ok() {
+            tracing::warn!(
+                volume = self.name,
+                configured,
+                blocks = reported.0,
+                "the volume has fewer blocks than configured"
+            );
+        }
+        self.blocks.fetch_max(reported.0, Ordering::AcqRel);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_takeover_lowers_the_capacity_and_not_after_an_expansion() {
+        let learn = |prepare: fn(&Shared)| {
+            let shared = Shared::new(String::from("v"), BlockCount(20));
+            prepare(&shared);
+            shared.learn_capacity(BlockCount(10));
+            shared.blocks.load(Ordering::Acquire)
+        };
+        assert_eq!(learn(|_| {}), 10);
+        assert_eq!(learn(|shared| shared.blocks.store(30, Ordering::Release)), 30);
+        assert_eq!(learn(|shared| _ = shared.saved.send_replace(Some(Saved::decode(bytes::Bytes::new())))), 20);
     }
 }

@@ -1,5 +1,7 @@
 //! Durations and past times, in whole seconds.
 
+mod logged;
+
 use jiff::{SignedDuration, Timestamp};
 
 use crate::number::{Ambiguous, check_separators};
@@ -19,8 +21,8 @@ pub enum TimeError {
     Duration(String),
     /// The text is not a time.
     #[error(
-        "{0:?} is not a time; write one such as '5 minutes ago', or with its zone, such as 2026-03-01T14:05:09Z or \
-         '2026-03-01 15:05:09+01:00'"
+        "{0:?} is not a time, or has a zone other than UTC, an offset or the local one; write one such as \
+         '5 minutes ago', 2026-03-01T14:05:09Z or '2026-03-01 15:05:09+01:00'"
     )]
     Time(String),
     /// The time has not come yet.
@@ -49,8 +51,8 @@ pub fn duration(text: &str) -> Result<u64, TimeError> {
     parsed.and_then(|duration| duration.as_secs().try_into().ok()).ok_or_else(|| TimeError::Duration(text.to_owned()))
 }
 
-/// A time no later than `now`, both in seconds since 1970: `5 minutes ago`, RFC 3339 with a zone, or
-/// `@SECONDS`. A fraction of a second is dropped, which gives the earlier second.
+/// A time no later than `now`, both in seconds since 1970: `5 minutes ago`, RFC 3339 with a zone, a time with
+/// its zone as logs print it, or `@SECONDS`. A fraction of a second is dropped, which gives the earlier second.
 pub fn past(text: &str, now: u64) -> Result<u64, TimeError> {
     let plain = normalise(text)?;
     let seconds = if let Some(span) = plain.strip_suffix(" ago") {
@@ -63,7 +65,8 @@ pub fn past(text: &str, now: u64) -> Result<u64, TimeError> {
         seconds.parse().ok()
     } else {
         let zoned = plain.replace(" utc", "z").replace(" +", "+").replace(" -", "-");
-        zoned.parse::<Timestamp>().ok().and_then(|time| time.as_second().try_into().ok())
+        let time = zoned.parse::<Timestamp>().ok().or_else(|| logged::parse(&plain, logged::local_zone));
+        time.and_then(|time| time.as_second().try_into().ok())
     };
     match seconds {
         Some(seconds) if seconds <= now => Ok(seconds),

@@ -9,12 +9,14 @@
 //! DIR/registry/                sled cache of the pools' contents; may be deleted while stopped
 //! DIR/registry.reserve         space reserved for the registry, in case the disk fills
 //! DIR/stamps/pool-N            a position of that pool's journal, which exposes restored devices
+//! DIR/settings.json            the options that later starts keep
+//! DIR/hosts/VOLUME/            the attachments of hosts that have not logged out
 //! DIR/backups/, DIR/restores/  see `backups`
 //! DIR/run/*.sock               unix sockets of the supervisor, the pools and the target
 //! DIR/log/NAME.log             each child's standard error; NAME.log.1 is the previous part
 //! ```
-//! Invariant: a directory `pool-N` is complete. It is renamed into place after its pool was
-//! created.
+//! Invariant: the devices in a directory `pool-N` are those of a complete pool. The directory, or its first device, is
+//! renamed into place after the pool was created. A directory without devices is a mount point that lacks its disk.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read as _, Seek as _, Write as _};
@@ -149,6 +151,11 @@ impl DataDir {
         self.root.join("stamps")
     }
 
+    /// The directory in which the targets record attachments.
+    pub(crate) fn hosts(&self) -> PathBuf {
+        self.root.join("hosts")
+    }
+
     /// The registry's directory.
     pub(crate) fn registry(&self) -> PathBuf {
         self.root.join("registry")
@@ -261,6 +268,13 @@ impl DataDir {
         }
     }
 
+    /// Whether a first start has been completed here. Unlike [`Self::check_format`], it creates nothing.
+    #[doc(hidden)]
+    pub fn is_initialized(&self) -> Result<bool, DataDirError> {
+        let path = self.format_file();
+        Ok(path.try_exists().map_err(io_error("read", &path))? && self.check_format()?)
+    }
+
     /// Records that the first start was completed, so that the default volume is not created again.
     pub(crate) fn set_initialized(&self) -> Result<(), DataDirError> {
         self.write_format(true)
@@ -290,11 +304,9 @@ impl DataDir {
         for entry in list(&self.pools())? {
             let Some(name) = entry.file_name().and_then(|n| n.to_str()) else { continue };
             let Some(number) = pool_number(name) else { continue };
-            let devices = devices_in(&entry)?;
-            let mut bytes = 0;
-            for device in &devices {
-                bytes += fs::metadata(device).map_err(io_error("read", device))?.len();
-            }
+            // A link to a disk that is missing must not stop the other pools.
+            let devices = if entry.exists() { devices_in(&entry)? } else { Vec::new() };
+            let bytes = devices.iter().filter_map(|device| fs::metadata(device).ok()).map(|file| file.len()).sum();
             found.push(PoolDir { name: name.to_owned(), number, devices, bytes });
         }
         found.sort_by_key(|pool| pool.number);
@@ -319,6 +331,22 @@ impl DataDir {
         let new = pools.join(format!("pool-{number}.new"));
         fs::rename(&new, pools.join(format!("pool-{number}"))).map_err(io_error("rename", &new))?;
         File::open(&pools).and_then(|dir| dir.sync_all()).map_err(io_error("sync", &pools))
+    }
+
+    /// Like [`Self::begin_pool`], for a pool whose directory exists and has no devices. It may be a mount point.
+    pub(crate) fn begin_pool_in_place(&self, number: u32) -> Result<PathBuf, DataDirError> {
+        let staged = self.pool(&format!("pool-{number}")).join("disk-0.img.new");
+        match fs::remove_file(&staged) {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(io_error("remove", &staged)(error)),
+            _ => Ok(staged),
+        }
+    }
+
+    /// Gives the device of [`Self::begin_pool_in_place`] its name, durably.
+    pub(crate) fn finish_pool_in_place(&self, number: u32) -> Result<(), DataDirError> {
+        let pool = self.pool(&format!("pool-{number}"));
+        let renamed = fs::rename(pool.join("disk-0.img.new"), pool.join("disk-0.img"));
+        renamed.and_then(|()| File::open(&pool)?.sync_all()).map_err(io_error("finish", &pool))
     }
 
     /// Everything in a pool's directory, also what is not a device.

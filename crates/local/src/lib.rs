@@ -31,3 +31,12 @@ pub mod size;
 pub mod standby;
 pub mod supervisor;
 pub mod up;
+
+/// What the binary needs besides the released interface. It carries no compatibility promise.
+#[doc(hidden)]
+pub mod internal {
+    pub use crate::cluster::standalone::status::standalone_status;
+    pub use crate::protocol::hosts::readmit;
+    pub use crate::report::hosts::{HostReport, HostState};
+    pub use crate::up::pools::prepare_pools_on;
+}

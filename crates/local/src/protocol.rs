@@ -8,6 +8,7 @@
 //! The version changes when an old program would misinterpret a new one, and both ends report a
 //! mismatch. The mode of `DIR/run` (0700) controls access.
 
+pub(crate) mod hosts;
 mod standby;
 mod undo;
 
@@ -228,6 +229,7 @@ enum PrivateRequest {
     SetProtocol { name: VolumeName, protocol: Frontend },
     CloneWithReplicas { volume: VolumeName, snapshot: String, name: VolumeName, replicas: usize },
     RemovePool { pool: String },
+    Readmit { name: VolumeName, host: String },
 }
 
 /// `Created` and `Failed` have the same encoding as in [`Response`], which an older `ballast up` sends.
@@ -238,6 +240,7 @@ enum PrivateResponse {
     Restored { served: bool },
     Verified(VerificationReport),
     Discarded,
+    Readmitted,
     Created { served: bool },
     ProtocolSet { served: bool },
     PoolRemoval(PoolRemoval),
@@ -600,6 +603,10 @@ async fn handle_private(request: PrivateRequest, cluster: &Cluster) -> PrivateRe
             Ok(blocked_by) => PrivateResponse::PoolRemoval(PoolRemoval { blocked_by }),
             Err(error) => PrivateResponse::failed(error),
         }),
+        PrivateRequest::Readmit { name, host } => Ok(cluster
+            .readmit(&name, host)
+            .await
+            .map_or_else(PrivateResponse::failed, |()| PrivateResponse::Readmitted)),
         PrivateRequest::FinishRestore { volume } => {
             cluster.finish_restore(volume).await.map(|served| PrivateResponse::Restored { served })
         }

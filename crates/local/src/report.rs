@@ -7,10 +7,11 @@
 //! ```text
 //! ballast status -o json
 //! {"portal":"127.0.0.1:3260","nvme_portals":[],
-//!  "data_dir":"/path",
+//!  "data_dir":"/path","health":"Healthy",
 //!  "processes":[{"name":"pool-0","kind":"pool","pid":123,"state":"running","restarts":0,"last_exit":null}],
 //!  "volumes":[{"name":"demo","id":"uuid","iqn":"iqn...:demo","size_bytes":1073741824,"state":"Healthy",
 //!    "detail":"","target_state":"online","sessions":1,"epoch":3,"tolerated_losses":1,"rewind":null,"protocol":"iscsi",
+//!    "hosts":[{"name":"iqn...","address":"10.0.0.7","state":"connected"}],
 //!    "replicas":[{"pool":"pool-0","replica":1,"role":"leader","applied_index":9,"last_index":9,
 //!                 "allocated_bytes":4096,"mapped_bytes":4096,"shared_bytes":0,"snapshot_bytes":0,"clearing_percent":null,
 //!                 "lag_bytes":0,"lag_ms":0,"detail":""}]}],
@@ -25,6 +26,7 @@
 //! ballast volume stats -o json   see `crates/ballast/src/stats.rs`
 //! ```
 
+pub(crate) mod hosts;
 mod rewind;
 
 use std::collections::BTreeMap;
@@ -50,6 +52,18 @@ pub struct DetailedStatus {
     /// Where the target and the standby listen for NVMe/TCP.
     #[serde(default)]
     pub nvme_portals: Vec<SocketAddr>,
+    /// By volume name.
+    #[doc(hidden)]
+    #[serde(default)]
+    pub hosts: BTreeMap<String, Vec<hosts::HostReport>>,
+}
+
+impl DetailedStatus {
+    /// A status without details.
+    pub(crate) fn from_report(report: StatusReport) -> Self {
+        let (rewind, clock_offsets_ms, nvme_portals, hosts) = Default::default();
+        Self { report, rewind, clock_offsets_ms, nvme_portals, hosts }
+    }
 }
 
 /// The output of `ballast status`.

@@ -3,6 +3,7 @@
 //! ```text
 //! volume/   the target process: serves Raft volumes, with its control service and standby
 //! server/   sockets, the sessions of all targets, shutdown
+//! hosts/    the records of attachments, and the rules that shut out outdated ones
 //! nvme/     queue, authentication and controller state machines, and I/O commands
 //! iscsi/    PDU codec, login and session state machines; no I/O
 //! scsi/     CDB -> command -> device call -> status and sense
@@ -11,6 +12,7 @@
 //! through the trait, which [`ballast_client`] defines and implements.
 
 mod compat;
+mod hosts;
 pub mod iscsi;
 pub mod latency;
 pub mod memory;
@@ -23,3 +25,9 @@ pub mod volume;
 pub use compat::{BlockDevice, DeviceError, Extent, Geometry, attachments, block_device};
 pub use memory::MemoryDevice;
 pub use server::{ServerConfig, ServerError, SessionInfo, TargetAccess, TargetServer};
+
+/// What the control plane of local mode needs. It carries no compatibility promise.
+#[doc(hidden)]
+pub mod internal {
+    pub use crate::hosts::{HostRecords, RecordedHost};
+}

@@ -9,6 +9,7 @@ mod all {
     mod access;
     mod compliance;
     mod control;
+    mod hosts;
     mod io;
     mod latency;
     mod limits;

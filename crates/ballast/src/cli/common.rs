@@ -27,6 +27,21 @@ pub(crate) struct ReadArgs {
     pub(crate) output: Format,
 }
 
+#[derive(Debug, Args)]
+pub(crate) struct StatusArgs {
+    #[command(flatten)]
+    pub(crate) read: ReadArgs,
+    /// Print one line, and exit with 0 if all is healthy, 1 if something is degraded, or 2 if a volume is not served
+    #[arg(long)]
+    pub(crate) check: bool,
+    /// Show the standalone pools in this peer file instead of the local cluster
+    #[arg(long, value_name = "FILE", requires = "target")]
+    pub(crate) peers: Option<PathBuf>,
+    /// With --peers: the control endpoint of the standalone target
+    #[arg(long, value_name = "ENDPOINT", requires = "peers")]
+    pub(crate) target: Option<ballast_rpc::Endpoint>,
+}
+
 /// CPU settings of pool and target processes.
 #[derive(Clone, Copy, Debug, Args)]
 pub(crate) struct RuntimeArgs {

@@ -17,6 +17,7 @@ fn rule(path: &str) -> Option<Rule> {
         "ballast backup delete" => |args| Some(format!("Delete backup {}?", value(args, "names"))),
         "ballast pool remove" => |args| Some(format!("Drain {} and delete its files?", value(args, "pool"))),
         "ballast standby promote" => promote_local,
+        "ballast volume readmit" => readmit,
         "ballast volume snapshot delete" => delete_snapshot,
         "ballast volume snapshot rollback" => rollback,
         "ballast volume revert" => |args| revert(args, "name"),
@@ -33,6 +34,11 @@ fn promote_local(args: &ArgMatches) -> Option<String> {
     let state =
         if args.get_flag("rewound") { "discard what is newer than its rewind" } else { "serve its newest state" };
     Some(format!("End the standby of {} for good, and {state}?", value(args, "name")))
+}
+
+fn readmit(args: &ArgMatches) -> Option<String> {
+    let (volume, host) = (value(args, "name"), value(args, "host"));
+    Some(format!("If {host} still has {volume} mounted, it will corrupt the volume. Readmit it?"))
 }
 
 fn delete_snapshot(args: &ArgMatches) -> Option<String> {
@@ -122,6 +128,7 @@ mod tests {
             "backup delete other db -r backups",
             "pool remove db",
             "standby promote db --rewound",
+            "volume readmit db iqn.host",
             "volume snapshot delete db monday",
             "volume snapshot rollback db monday",
             "volume revert db --snapshot monday --no-keep",

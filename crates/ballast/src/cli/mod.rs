@@ -22,6 +22,7 @@ mod pool;
 pub(crate) mod repository;
 pub(crate) mod revert;
 pub(crate) mod rewind;
+pub(crate) mod saved;
 pub(crate) mod standby;
 mod target;
 mod typed;
@@ -90,10 +91,10 @@ pub(crate) struct Cli {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Run a local cluster in the foreground; data is kept between runs
-    Up(UpArgs),
+    /// Run a local cluster in the foreground; data and options are kept between runs
+    Up(Box<UpArgs>),
     /// Show the status of the local cluster's processes, pools and volumes
-    Status(ReadArgs),
+    Status(StatusArgs),
     /// Manage storage pools on disks, partitions or sparse files
     #[command(subcommand)]
     Pool(PoolCommand),
@@ -109,6 +110,8 @@ pub(crate) enum Command {
     Dashboard(dashboard::DashboardArgs),
     /// Print a shell completion script
     Completions(completions::CompletionsArgs),
+    /// Write the man pages
+    Man(completions::ManArgs),
     /// Run the iSCSI and NVMe/TCP target
     #[command(subcommand)]
     Target(TargetCommand),
@@ -148,7 +151,7 @@ mod tests {
         let Command::Status(args) = <Cli as clap::FromArgMatches>::from_arg_matches(&matches).unwrap().command else {
             panic!()
         };
-        assert_eq!(args.output, crate::output::Format::Json);
+        assert_eq!(args.read.output, crate::output::Format::Json);
     }
 
     #[test]

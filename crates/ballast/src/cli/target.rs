@@ -22,6 +22,12 @@ pub(crate) struct TargetServeArgs {
     /// Listen address for NVMe/TCP hosts; repeatable. It serves the volumes whose "iqn" is an NQN
     #[arg(long = "nvme-portal", value_name = "ADDRESS:PORT", value_parser = values::address)]
     pub(crate) nvme_portals: Vec<SocketAddr>,
+    /// NVMe/TCP address of the other target, to list in discovery; repeatable
+    #[arg(long = "nvme-peer", hide = true, value_name = "ADDRESS:PORT", value_parser = values::address)]
+    pub(crate) nvme_peers: Vec<SocketAddr>,
+    /// Directory in which attachments are recorded, so that outdated ones are shut out
+    #[arg(long, hide = true, value_name = "DIR")]
+    pub(crate) hosts: Option<PathBuf>,
     /// Address to report in discovery instead of the one connected to, for example that of a Service
     #[arg(long, value_name = "ADDRESS:PORT", value_parser = values::address)]
     pub(crate) advertise: Option<SocketAddr>,

@@ -7,9 +7,11 @@ use ballast_api::Frontend;
 use ballast_local::names::VolumeName;
 use ballast_local::size::ByteSize;
 use clap::Args;
+use clap::builder::PossibleValuesParser;
 
 use super::common::{BusyPollArg, DataDirArg, PoolTuningArgs};
 use super::metrics::parse_metrics_address;
+use super::saved::{self, Settings};
 use super::target::TargetRules;
 use super::values;
 
@@ -17,6 +19,18 @@ use super::values;
 pub(crate) struct UpArgs {
     #[command(flatten)]
     pub(crate) dir: DataDirArg,
+    /// Fail unless an earlier start has initialized the data directory, instead of creating pools in an empty mount point
+    #[arg(long, alias = "require-initialised")]
+    pub(crate) require_initialized: bool,
+    /// Turn off an option that an earlier start has saved, for example chap; repeatable
+    #[arg(long, value_name = "OPTION", value_delimiter = ',',
+        value_parser = PossibleValuesParser::new(saved::OPTIONS.into_iter().chain([saved::ALL])))]
+    pub(crate) reset: Vec<String>,
+    #[arg(skip)]
+    pub(crate) settings: Settings,
+    /// Create a pool on this blank block device or in this directory, unless it has one; repeatable
+    #[arg(long = "disk", value_name = "PATH")]
+    pub(crate) disks: Vec<PathBuf>,
     /// Number of pools; missing pools are created and existing ones are never removed [default: 3, or
     /// the existing number]
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=64))]

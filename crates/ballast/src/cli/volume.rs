@@ -48,6 +48,8 @@ pub(crate) enum VolumeCommand {
     Salvage(VolumeSalvageArgs),
     /// Delete a replica that is kept because it may hold data that the others lack
     DiscardReplica(DiscardReplicaArgs),
+    /// Let a refused host log in again, after its old mount is gone
+    Readmit(VolumeReadmitArgs),
     /// Create, list, delete or roll back to snapshots
     #[command(subcommand)]
     Snapshot(SnapshotCommand),
@@ -103,11 +105,24 @@ pub(crate) struct VolumeCreateArgs {
 }
 
 #[derive(Debug, Args)]
+pub(crate) struct VolumeReadmitArgs {
+    /// Volume name
+    pub(crate) name: VolumeName,
+    /// The host's IQN or NQN, as `ballast volume show` lists it
+    pub(crate) host: String,
+    #[command(flatten)]
+    pub(crate) dir: DataDirArg,
+}
+
+#[derive(Debug, Args)]
 pub(crate) struct VolumeImportArgs {
     /// Name of the new volume: 1 to 63 characters from a-z, 0-9 and '-'
     pub(crate) name: VolumeName,
-    /// Raw image, or a block device that is not in use
+    /// Raw image, or a block device that is not in use; with --size, also a pipe, or - for standard input
     pub(crate) file: PathBuf,
+    /// Read FILE as a stream of exactly this length
+    #[arg(long, value_parser = values::size)]
+    pub(crate) size: Option<ByteSize>,
     /// Number of replicas, each in a different pool [default: 3, or the number of pools if lower]
     #[arg(long, value_parser = clap::value_parser!(u8).range(1..=5))]
     pub(crate) replicas: Option<u8>,

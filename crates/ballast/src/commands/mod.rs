@@ -7,6 +7,7 @@ mod completions;
 mod continuous;
 mod dashboard;
 mod exporter;
+mod interruption;
 #[cfg(feature = "kubernetes")]
 mod kubernetes;
 #[cfg(not(feature = "kubernetes"))]
@@ -22,10 +23,12 @@ mod read;
 mod repair;
 mod rewind;
 mod salvage;
+mod signals;
 mod snapshot;
 mod standalone;
 mod standby;
 mod stats;
+mod systemd;
 mod target_serve;
 mod up;
 mod verify;
@@ -38,6 +41,7 @@ use std::time::Duration;
 
 use ballast_local::datadir::DataDir;
 
+use self::signals::StopSignals;
 use crate::cli::{Cli, Command, DataDirArg, PoolCommand, RuntimeArgs, TargetCommand, VolumeCommand};
 use crate::logging::{self, LogFormat};
 
@@ -60,9 +64,11 @@ pub(crate) fn run(cli: Cli) -> anyhow::Result<()> {
     if !ignores_tls_dir && let Some(directory) = &cli.tls_dir {
         ballast_rpc::tls::watch_directory(directory)?;
     }
+    interruption::consequence(&cli.command).map(signals::exit_with).transpose()?;
     let children = child_args(&cli);
     match cli.command {
-        Command::Up(args) => small_runtime(up::run(args, children)),
+        Command::Up(args) => small_runtime(up::run(*args, children)),
+        Command::Status(args) if args.check => small_runtime(read::check(args)),
         Command::Status(args) => small_runtime(read::status(args)),
         Command::Pool(PoolCommand::List(args)) => small_runtime(read::pool_list(args)),
         Command::Pool(PoolCommand::Scrub(args)) => small_runtime(read::scrub(args)),
@@ -74,7 +80,7 @@ pub(crate) fn run(cli: Cli) -> anyhow::Result<()> {
         Command::Pool(PoolCommand::Inspect(args)) => pool_inspect::run(&args),
         Command::Pool(PoolCommand::Serve(args)) => big_runtime(args.runtime, pool_serve::run(*args)),
         Command::Volume(VolumeCommand::Create(args)) => small_runtime(volume::create(args)),
-        Command::Volume(VolumeCommand::Import(args)) => backup::runtime()?.block_on(backup::import(args)),
+        Command::Volume(VolumeCommand::Import(args)) => backup::import(args),
         Command::Volume(VolumeCommand::Export(args)) => backup::export(args),
         Command::Volume(VolumeCommand::List(args)) => small_runtime(read::volume_list(args)),
         Command::Volume(VolumeCommand::Show(args)) => small_runtime(read::volume_show(args)),
@@ -92,6 +98,9 @@ pub(crate) fn run(cli: Cli) -> anyhow::Result<()> {
         Command::Volume(VolumeCommand::Scale(args)) => small_runtime(repair::scale(args)),
         Command::Volume(VolumeCommand::Verify(args)) => small_runtime(verify::run(args)),
         Command::Volume(VolumeCommand::DiscardReplica(args)) => small_runtime(salvage::discard(args)),
+        Command::Volume(VolumeCommand::Readmit(args)) => {
+            within(args.dir.clone(), || small_runtime(volume::readmit(args)))
+        }
         Command::Volume(VolumeCommand::Salvage(args)) => small_runtime(salvage::run(args)),
         Command::Volume(VolumeCommand::Snapshot(command)) => small_runtime(snapshot::run(command)),
         Command::Volume(VolumeCommand::Clone(args)) => small_runtime(snapshot::clone(args)),
@@ -102,6 +111,7 @@ pub(crate) fn run(cli: Cli) -> anyhow::Result<()> {
         Command::Standby(command) => standby::run(command),
         Command::Dashboard(args) => dashboard::run(args),
         Command::Completions(args) => completions::run(args),
+        Command::Man(args) => completions::write_man_pages(&args),
         Command::Kubernetes(command) => kubernetes::run(command),
     }
 }
@@ -140,26 +150,4 @@ fn big_runtime(args: RuntimeArgs, work: impl Future<Output = anyhow::Result<()>>
         ballast_rpc::busy_poll::start(Duration::from_micros(args.busy_poll.microseconds));
         work.await
     })
-}
-
-/// The signals that ask this process to stop.
-struct StopSignals {
-    terminate: tokio::signal::unix::Signal,
-    interrupt: tokio::signal::unix::Signal,
-}
-
-impl StopSignals {
-    /// Installs handlers, so that SIGTERM and SIGINT no longer terminate the process.
-    fn new() -> std::io::Result<Self> {
-        use tokio::signal::unix::{SignalKind, signal};
-        Ok(Self { terminate: signal(SignalKind::terminate())?, interrupt: signal(SignalKind::interrupt())? })
-    }
-
-    /// Waits for the next signal and returns its name.
-    async fn next(&mut self) -> &'static str {
-        tokio::select! {
-            _ = self.terminate.recv() => "SIGTERM",
-            _ = self.interrupt.recv() => "SIGINT",
-        }
-    }
 }

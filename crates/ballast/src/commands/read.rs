@@ -3,11 +3,14 @@
 use anyhow::bail;
 use ballast_local::cluster::pool_report;
 use ballast_local::datadir::DataDir;
+use ballast_local::internal::standalone_status;
 use ballast_local::protocol::{Request, Response, ask, detailed_status};
 use ballast_local::report::{DetailedStatus, StatusReport};
 use ballast_local::rpc::Rpc;
 
-use crate::cli::{DataDirArg, PoolListArgs, ReadArgs, ScrubArgs, VolumeReportArgs};
+use crate::cli::{DataDirArg, PoolListArgs, ReadArgs, ScrubArgs, StatusArgs, VolumeReportArgs};
+use crate::hints;
+use crate::output::health::Health;
 use crate::output::rewind::{Status, note_wrong_clocks};
 use crate::output::{command, nvme, show, table};
 
@@ -26,10 +29,31 @@ fn with_hint(text: String, status: &DetailedStatus) -> String {
     }
 }
 
-pub(super) async fn status(args: ReadArgs) -> anyhow::Result<()> {
-    let mut status = detailed_status(&DataDir::new(&args.dir.data_dir)?).await?;
+async fn fetch(args: &StatusArgs) -> anyhow::Result<DetailedStatus> {
+    match args.peers.as_ref().zip(args.target.as_ref()) {
+        Some((peers, target)) => {
+            Ok(standalone_status(&hints::required_peers(peers)?.into_iter().collect(), target).await)
+        }
+        None => Ok(detailed_status(&DataDir::new(&args.read.dir.data_dir)?).await?),
+    }
+}
+
+pub(super) async fn status(args: StatusArgs) -> anyhow::Result<()> {
+    let mut status = fetch(&args).await?;
     note_wrong_clocks(&mut status);
-    show(&Status::of(&status), args.output, |_| with_hint(table::status(&status.report, &status.rewind), &status))
+    show(&Status::of(&status), args.read.output, |_| with_hint(table::status(&status), &status))
+}
+
+/// `ballast status --check`
+pub(super) async fn check(args: StatusArgs) -> anyhow::Result<()> {
+    let (health, problems) = match fetch(&args).await {
+        Ok(status) => Health::of(&status.report),
+        Err(error) => (Health::Offline, vec![error.to_string()]),
+    };
+    let line =
+        if problems.is_empty() { format!("{health:?}\n") } else { format!("{health:?}: {}\n", problems.join("; ")) };
+    show(&serde_json::json!({"health": health, "problems": problems}), args.read.output, |_| line)?;
+    std::process::exit(health as i32)
 }
 
 pub(super) async fn pool_list(args: PoolListArgs) -> anyhow::Result<()> {
@@ -58,9 +82,7 @@ pub(super) async fn scrub(args: ScrubArgs) -> anyhow::Result<()> {
 
 pub(super) async fn volume_list(args: ReadArgs) -> anyhow::Result<()> {
     let status = detailed_status(&DataDir::new(&args.dir.data_dir)?).await?;
-    show(&Status::of(&status).volumes, args.output, |_| {
-        table::volumes(&status.report.volumes, &status.rewind, &status.report.data_dir)
-    })
+    show(&Status::of(&status).volumes, args.output, |_| table::volumes(&status))
 }
 
 pub(super) async fn volume_show(args: VolumeReportArgs) -> anyhow::Result<()> {
@@ -71,7 +93,7 @@ pub(super) async fn volume_show(args: VolumeReportArgs) -> anyhow::Result<()> {
         bail!("there is no volume {}; see `{}`", args.name, command(&dir, "volume list"));
     };
     show(&volume, args.read.output, |_| {
-        let state = table::volumes(&status.report.volumes, &status.rewind, &status.report.data_dir);
+        let state = table::volumes(&status);
         with_hint(format!("{state}\n{}", table::usage(&status.report.volumes)), &status)
     })
 }

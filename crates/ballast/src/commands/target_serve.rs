@@ -24,6 +24,8 @@ pub(super) async fn run(args: TargetServeArgs) -> anyhow::Result<()> {
     features.require_attachment = args.require_attachment;
     features.handover = args.handover;
     features.nvme_portals = args.nvme_portals.iter().copied().map(listen::address).collect();
+    features.nvme_peers.clone_from(&args.nvme_peers);
+    features.hosts.clone_from(&args.hosts);
     features.limits = args.volumes.clone().map(|file| Arc::new(move || hints::limits(&file)) as LimitSource);
     let TargetServeArgs { portals, advertise, chap, metrics, standby, rules, .. } = args;
     let portals: Vec<SocketAddr> = portals.into_iter().map(listen::address).collect();

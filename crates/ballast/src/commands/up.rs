@@ -3,13 +3,14 @@
 use std::ffi::OsString;
 use std::path::Path;
 
-use anyhow::anyhow;
+use anyhow::{anyhow, ensure};
 use ballast_local::datadir::DataDir;
+use ballast_local::internal::prepare_pools_on;
 use ballast_local::supervisor::TargetOptions;
-use ballast_local::up::{NvmeOptions, Running, UpError, UpOptions, check_portals, prepare_pools};
+use ballast_local::up::{NvmeOptions, Running, UpError, UpOptions, check_portals};
 use ballast_target::server::secrets::read_accounts;
 
-use super::{StopSignals, address, dashboard};
+use super::{StopSignals, address, dashboard, systemd};
 use crate::cli::UpArgs;
 use crate::memory;
 use crate::output::{print, progress};
@@ -44,15 +45,21 @@ pub(super) async fn run(args: UpArgs, child_args: Vec<OsString>) -> anyhow::Resu
     nvme.portals = args.nvme_portals;
     nvme.standby = args.nvme_standby;
     nvme.new_volumes = args.protocol.unwrap_or_default();
+    ensure!(
+        !args.require_initialized || dir.is_initialized()?,
+        "{} is not an initialized data directory; mount its disk, or start once without --require-initialized",
+        dir.root().display()
+    );
     dir.create()?;
     let _lock = dir.lock()?;
+    args.settings.notes().iter().for_each(|note| progress(note));
     let initialized = dir.check_format()?;
     check_portals(&options.target).await?;
     nvme.check(&options.target).await?;
     // A clear error now beats a target in a restart loop.
     options.target.chap.as_deref().map(read_accounts).transpose().map_err(|error| anyhow!("--chap: {error}"))?;
     let pools = tokio::select! {
-        pools = prepare_pools(&dir, initialized, &options) => pools?,
+        pools = prepare_pools_on(&dir, initialized, &options, &args.disks) => pools?,
         signal = signals.next() => {
             progress(&format!("{signal}: stopped before startup"));
             return Ok(());
@@ -61,6 +68,10 @@ pub(super) async fn run(args: UpArgs, child_args: Vec<OsString>) -> anyhow::Resu
     let metrics = super::exporter::local_addresses(args.metrics, &pools, options.target.standby.is_some())?;
     for (name, address) in &metrics {
         progress(&format!("metrics of {name}: http://{address}/metrics"));
+    }
+    // Startup must continue on a full disk, because freeing space needs a running cluster.
+    if let Err(error) = args.settings.save() {
+        progress(&format!("WARNING: cannot save the options: {error}; give them again at the next start"));
     }
     let extra_args = |name: &str| {
         let mut extra = super::exporter::child_args(&metrics, name);
@@ -86,6 +97,7 @@ pub(super) async fn run(args: UpArgs, child_args: Vec<OsString>) -> anyhow::Resu
         if let Some(address) = args.dashboard {
             dashboard::start_beside_up(address, &dir);
         }
+        systemd::notify("READY=1");
         Ok::<(), UpError>(())
     };
     let started = tokio::select! {
@@ -97,6 +109,7 @@ pub(super) async fn run(args: UpArgs, child_args: Vec<OsString>) -> anyhow::Resu
         Ok(None) => signals.next().await,
         Err(_) => "startup failed",
     };
+    systemd::notify("STOPPING=1");
     progress(&format!("{cause}: stopping the target, then the pools"));
     tokio::select! {
         () = running.stop() => progress("stopped"),

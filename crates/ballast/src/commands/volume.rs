@@ -1,4 +1,4 @@
-//! `ballast volume create`, `ballast volume grow`, `ballast volume set` and `ballast volume delete`.
+//! `ballast volume create`, `ballast volume grow`, `ballast volume set`, `ballast volume readmit` and `ballast volume delete`.
 
 use std::io::{self, BufRead as _, IsTerminal as _, Write as _};
 
@@ -10,7 +10,7 @@ use ballast_local::size::ByteSize;
 
 use super::access::Access;
 use crate::cli::revert::{VolumeSetArgs, WindowArgs};
-use crate::cli::{VolumeCreateArgs, VolumeDeleteArgs, VolumeGrowArgs, confirm};
+use crate::cli::{VolumeCreateArgs, VolumeDeleteArgs, VolumeGrowArgs, VolumeReadmitArgs, confirm};
 use crate::output::{Format, command, progress};
 
 pub(super) const NOT_SERVED: &str = "the target is not responding; it will serve the volume when it recovers";
@@ -88,6 +88,13 @@ pub(super) async fn grow(args: VolumeGrowArgs) -> anyhow::Result<()> {
         }
         other => bail!("unexpected response from `ballast up` ({other:?}); use the same version for both"),
     }
+}
+
+pub(super) async fn readmit(args: VolumeReadmitArgs) -> anyhow::Result<()> {
+    let host = ballast_input::text::trim(&args.host);
+    ballast_local::internal::readmit(&DataDir::new(&args.dir.data_dir)?, args.name.clone(), host.to_owned()).await?;
+    progress(&format!("{host} may use volume {} again", args.name));
+    Ok(())
 }
 
 pub(super) async fn delete(args: VolumeDeleteArgs) -> anyhow::Result<()> {

@@ -1,6 +1,8 @@
 //! Command output: human-readable tables, and JSON for scripts.
 
 mod commands;
+pub(crate) mod health;
+mod hosts;
 pub(crate) mod nvme;
 pub(crate) mod rewind;
 pub(crate) mod stats;

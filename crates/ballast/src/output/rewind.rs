@@ -1,18 +1,17 @@
 //! Rewind windows and clocks in the output of `ballast status` and `ballast volume list`.
 
-use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
 use ballast_api::Frontend;
 use ballast_input::time;
+use ballast_local::internal::HostReport;
 use ballast_local::report::{DetailedStatus, PoolReport, ProcessReport, RewindReport, StatusReport, VolumeReport};
 use ballast_local::size::ByteSize;
 use ballast_overview::rewind::wrong_clock;
 use jiff::SignedDuration;
 use serde::Serialize;
 
-/// By volume name.
-pub(crate) type Windows = BTreeMap<String, RewindReport>;
+use super::health::Health;
 
 /// The JSON of a volume.
 #[derive(Serialize)]
@@ -21,6 +20,7 @@ pub(crate) struct Volume<'a> {
     report: &'a VolumeReport,
     rewind: Option<&'a RewindReport>,
     protocol: Frontend,
+    hosts: &'a [HostReport],
 }
 
 /// The JSON of a pool.
@@ -38,6 +38,7 @@ pub(crate) struct Status<'a> {
     portal: &'a str,
     nvme_portals: &'a [SocketAddr],
     data_dir: &'a str,
+    health: Health,
     processes: &'a [ProcessReport],
     pub(crate) volumes: Vec<Volume<'a>>,
     pools: Vec<Pool<'a>>,
@@ -50,6 +51,7 @@ impl<'a> Status<'a> {
             report,
             rewind: status.rewind.get(&report.name),
             protocol: Frontend::of_name(&report.iqn),
+            hosts: status.hosts.get(&report.name).map_or(&[], Vec::as_slice),
         });
         let pools = pools.iter().map(|report| {
             let clock_offset_ms = status.clock_offsets_ms.get(&report.name).copied();
@@ -59,6 +61,7 @@ impl<'a> Status<'a> {
             portal,
             nvme_portals: &status.nvme_portals,
             data_dir,
+            health: Health::of(&status.report).0,
             processes,
             volumes: volumes.collect(),
             pools: pools.collect(),

@@ -3,17 +3,20 @@
 
 use ballast_kubectl::text::{Table, wrap};
 use ballast_local::report::{
-    DeviceReport, PoolReport, ProcessReport, ScrubReport, SnapshotReport, StatusReport, VolumeReport,
+    DetailedStatus, DeviceReport, PoolReport, ProcessReport, ScrubReport, SnapshotReport, VolumeReport,
 };
 use ballast_local::size::ByteSize;
 use ballast_overview::command::Flags;
 
-use super::rewind::{self, Windows};
+use super::{hosts, rewind};
 
 /// `ballast status`
-pub(crate) fn status(report: &StatusReport, windows: &Windows) -> String {
-    let head = wrap(0, &format!("target {}   data {}", report.portal, report.data_dir));
-    let volumes = volumes(&report.volumes, windows, &report.data_dir);
+pub(crate) fn status(status: &DetailedStatus) -> String {
+    let report = &status.report;
+    // Standalone processes have no data directory.
+    let data = if report.data_dir.is_empty() { String::new() } else { format!("   data {}", report.data_dir) };
+    let head = wrap(0, &format!("target {}{data}", report.portal));
+    let volumes = volumes(status);
     format!("{head}\n{}\n{}\n{volumes}", processes(&report.processes), pools(&report.pools))
 }
 
@@ -86,10 +89,10 @@ pub(crate) fn usage(volumes: &[VolumeReport]) -> String {
 }
 
 /// `ballast volume list`: one line for each replica, and then the IQN and the causes.
-pub(crate) fn volumes(volumes: &[VolumeReport], windows: &Windows, data_dir: &str) -> String {
-    let flags = Flags::local(data_dir);
+pub(crate) fn volumes(status: &DetailedStatus) -> String {
+    let flags = Flags::local(&status.report.data_dir);
     let mut table = Table::new(&["VOLUME", "SIZE", "STATE", "TARGET", "SESSIONS", "REPLICAS"], &[1, 4]);
-    for volume in volumes {
+    for volume in &status.report.volumes {
         let members = || volume.replicas.iter().chain(&volume.witness);
         let mut replicas = members().map(|replica| {
             let index = replica.applied_index.map_or_else(String::new, |index| format!(" @{index}"));
@@ -108,7 +111,11 @@ pub(crate) fn volumes(volumes: &[VolumeReport], windows: &Windows, data_dir: &st
         }
         table.note(&volume.iqn);
         table.note(&flags.apply(&volume.detail));
-        let notes = windows.get(&volume.name).map(|window| rewind::notes(window, &volume.name, volume.size_bytes));
+        for host in status.hosts.get(&volume.name).into_iter().flatten() {
+            table.note(&hosts::note(host));
+        }
+        let notes =
+            status.rewind.get(&volume.name).map(|window| rewind::notes(window, &volume.name, volume.size_bytes));
         for note in notes.unwrap_or_default() {
             table.note(&flags.apply(&note));
         }
@@ -187,6 +194,12 @@ mod tests {
     use super::*;
     use ballast_local::report::{PoolState, ReplicaReport, VolumeState};
 
+    fn status_of(volume: &VolumeReport) -> DetailedStatus {
+        let report =
+            serde_json::json!({"portal": "", "data_dir": "/data", "processes": [], "volumes": [volume], "pools": []});
+        serde_json::from_value(serde_json::json!({ "report": report })).unwrap()
+    }
+
     #[test]
     fn unknown_values_are_dashes() {
         let pool: PoolReport = serde_json::from_value(serde_json::json!({
@@ -236,7 +249,7 @@ mod tests {
         assert_eq!(words(1), "demo pool-0 1 GiB 5 MiB 2 MiB 1 MiB 3 MiB 7 MiB");
         assert_eq!(words(2), "reclaiming deleted snapshots, 40 %");
         assert_eq!(words(3), "demo pool-1 1 GiB - - - - -");
-        let text = volumes(&[volume], &Windows::new(), "/data");
+        let text = volumes(&status_of(&volume));
         assert!(text.contains("pool-0 leader @7") && text.contains("pool-1 unknown\n"), "{text}");
         assert!(text.contains("1 GiB") && text.contains("iqn.x:demo"), "{text}");
     }
@@ -259,7 +272,7 @@ mod tests {
             "name": name, "state": "Unknown", "detail": detail, "draining": true, "devices": [], "free_bytes": large,
         }))
         .unwrap();
-        let listed = volumes(std::slice::from_ref(&volume), &Windows::new(), "/data");
+        let listed = volumes(&status_of(&volume));
         assert!(
             listed.contains(&iqn) && listed.contains(" Degraded ") && listed.contains("pool-10: rebuild"),
             "{listed}"

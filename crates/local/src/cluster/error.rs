@@ -196,8 +196,8 @@ pub enum SnapshotError {
     },
     /// A file in `reverts`, `searches`, `groups` or `protocols` cannot be read or written.
     #[error(
-        "cannot use the record of a revert, search, group snapshot or protocol in the data directory: {0}; check free \
-         space and permissions"
+        "cannot use the record of a revert, search, group snapshot, protocol or host in the data directory: {0}; \
+         check free space and permissions"
     )]
     Intent(std::io::Error),
 }

@@ -9,6 +9,7 @@ mod error;
 mod frontend;
 mod group;
 mod health;
+mod hosts;
 mod leader;
 mod model;
 mod past;

@@ -1,7 +1,8 @@
 //! Volumes that are reverted in place. The command writes them; this module keeps them from being served.
 //!
 //! ```text
-//! begin:  close the volume -> check for sessions -> record the intent -> remove it from the targets
+//! begin:  close the volume -> check for sessions -> shut out absent hosts -> record the intent
+//!         -> remove it from the targets
 //! finish: remove the intent -> add it to the targets
 //! ```
 //! The command's takeover fences a target for good, so every target must drop the volume first.
@@ -54,7 +55,7 @@ impl Cluster {
     }
 
     async fn withdraw(&self, volume: &Volume, intent: RevertIntent) -> Result<(), VolumeError> {
-        self.ensure_unused(volume).await?;
+        self.shut_out_hosts(volume).await?;
         self.record_revert(volume.id, Some(intent)).await?;
         match self.push_volumes_or_retry().await {
             true => Ok(()),

@@ -61,7 +61,7 @@ impl Cluster {
 
     async fn restart_from(&self, mut volume: Volume, survivor: Member, generation: u32) -> Result<(), VolumeError> {
         let _closed = self.close(volume.id).ok_or_else(|| SalvageError::Busy(volume.name.clone()))?;
-        self.ensure_unused(&volume).await?;
+        self.shut_out_hosts(&volume).await?;
         // Targets must drop their queued writes and their epoch, which the survivor's log may lack.
         let mut others = self.volumes();
         others.volumes.retain(|other| other.volume != volume.id.to_bytes());

@@ -160,7 +160,7 @@ impl Cluster {
             return Err(SnapshotError::Newer { name: name.to_owned(), newer }.into());
         }
         let closed = self.close(known.volume.id).ok_or_else(|| SnapshotError::RollbackInProgress(volume.clone()))?;
-        let unused = self.ensure_unused(&known.volume).await;
+        let unused = self.shut_out_hosts(&known.volume).await;
         // A rollback may take long and conflicts with no other change, so it runs without the lock.
         drop(change);
         let change = Change::Snapshot { action: Action::Rollback, id, name: String::new() };

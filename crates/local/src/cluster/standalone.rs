@@ -3,6 +3,8 @@
 //! The first member is created first, and forms the group. While it exists and has not done so, no member
 //! has voted, and the missing ones can be created. In every other case, a missing replica counts as lost.
 
+pub(crate) mod status;
+
 use std::collections::BTreeMap;
 
 use ballast_api::control::{CreateReplicaRequest, FormGroupRequest, PoolStatus};

@@ -61,6 +61,12 @@ impl Cluster {
             Some((volume.name.to_string(), RewindReport::from(leader.rewind.as_ref()?).with_history(history)))
         };
         let rewind = table.live().filter_map(window).collect();
+        let hosts_of = |volume: &Volume| {
+            let served = served(&targets, volume.id);
+            let connected = served.received().and_then(Option::as_ref).map_or(&[][..], |status| &status.initiators);
+            (volume.name.to_string(), self.hosts(volume, connected))
+        };
+        let hosts = table.live().map(hosts_of).collect();
         volumes.sort_by(|a, b| a.name.cmp(&b.name));
         let portal = targets
             .first()
@@ -74,7 +80,7 @@ impl Cluster {
             volumes,
             pools: pools.into_iter().map(|(node, response)| node_report(node, response, &table)).collect(),
         };
-        DetailedStatus { report, rewind, clock_offsets_ms, nvme_portals: self.nvme_portals.clone() }
+        DetailedStatus { report, rewind, clock_offsets_ms, nvme_portals: self.nvme_portals.clone(), hosts }
     }
 }
 

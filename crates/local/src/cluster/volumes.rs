@@ -223,7 +223,10 @@ impl Cluster {
     pub(super) async fn remove_record(&self, id: VolumeId) -> Result<(), ClusterError> {
         self.registry.remove_volume(id).await?;
         self.table.send_modify(|table| {
-            table.volumes.remove(&id);
+            if let Some(volume) = table.volumes.remove(&id) {
+                // The records of absent hosts stay, and keep those out of a new volume with this name.
+                self.host_records(&volume.name).tidy();
+            }
         });
         if let Err(error) = self.change_marker(id, RestoreMarker::clear).await {
             tracing::debug!(volume = %id, %error, "cannot remove the restore marker of a deleted volume");

@@ -72,12 +72,7 @@ pub async fn detailed_status(dir: &DataDir) -> Result<DetailedStatus, ProtocolEr
     match send(dir, UndoRequest::DetailedStatus).await? {
         UndoResponse::DetailedStatus(status) => Ok(*status),
         other => match ask(dir, &Request::Status).await? {
-            Response::Status(report) => Ok(DetailedStatus {
-                report: *report,
-                rewind: Default::default(),
-                clock_offsets_ms: Default::default(),
-                nvme_portals: Vec::new(),
-            }),
+            Response::Status(report) => Ok(DetailedStatus::from_report(*report)),
             _ => Err(other.into_error()),
         },
     }

@@ -95,6 +95,7 @@ pub(crate) fn target_specs(program: &Path, dir: &DataDir, target: &TargetOptions
         let io_wait = target.io_wait.to_string();
         let args = ["target", "serve", "--control", &control, "--io-wait", &io_wait];
         let mut args: Vec<OsString> = args.map(OsString::from).to_vec();
+        args.extend(["--hosts".into(), dir.hosts().into()]);
         for portal in portals {
             args.extend(["--portal".into(), portal.to_string().into()]);
         }

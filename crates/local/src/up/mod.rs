@@ -4,8 +4,9 @@
 //! [`Running::start`] and [`Running::bring_up`], and later [`Running::stop`]. A pool that does not
 //! start does not stop the others: volumes run on the remaining majority.
 
+mod disks;
 mod nvme;
-mod pools;
+pub(crate) mod pools;
 
 use std::ffi::OsString;
 use std::io;

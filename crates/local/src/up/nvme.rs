@@ -66,11 +66,12 @@ impl NvmeOptions {
     }
 
     pub(super) fn child_args(&self, child: &str) -> Vec<OsString> {
-        let portals = match child {
-            TARGET => self.portals.as_slice(),
-            STANDBY => self.standby.as_slice(),
-            _ => &[],
+        let (own, peers) = match child {
+            TARGET => (self.portals.as_slice(), self.standby.as_slice()),
+            STANDBY => (self.standby.as_slice(), self.portals.as_slice()),
+            _ => return Vec::new(),
         };
-        portals.iter().map(|portal| OsString::from(format!("--nvme-portal={portal}"))).collect()
+        let own = own.iter().map(|portal| format!("--nvme-portal={portal}"));
+        own.chain(peers.iter().map(|portal| format!("--nvme-peer={portal}"))).map(OsString::from).collect()
     }
 }

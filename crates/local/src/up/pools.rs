@@ -1,9 +1,10 @@
 //! Creates the pools that the data directory lacks.
 
 use std::ffi::OsString;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
+use super::disks::{self, Disk};
 use super::{UpError, UpOptions};
 use crate::datadir::{DataDir, PoolDir};
 use crate::parent::SUPERVISOR_PID;
@@ -36,7 +37,8 @@ fn plan(existing: &[PoolDir], initialized: bool, wanted: Option<u32>, size: Opti
         None => existing_count,
     };
     if let Some(size) = size {
-        for pool in existing.iter().filter(|pool| pool.bytes != size.0) {
+        // A block device has no size here.
+        for pool in existing.iter().filter(|pool| ![0, size.0].contains(&pool.bytes)) {
             notes.push(format!(
                 "{0} keeps its size of {1}; --pool-size applies only to new pools. To add space, run `ballast \
                  pool grow {0} --size SIZE`",
@@ -53,9 +55,25 @@ fn plan(existing: &[PoolDir], initialized: bool, wanted: Option<u32>, size: Opti
 /// Creates missing pools and returns all pools. `initialized` is true if an earlier run completed
 /// its first start.
 pub async fn prepare_pools(dir: &DataDir, initialized: bool, options: &UpOptions) -> Result<Vec<PoolDir>, UpError> {
+    prepare_pools_on(dir, initialized, options, &[]).await
+}
+
+/// Like [`prepare_pools`], and creates a pool on each block device or directory in `paths` that has none.
+pub async fn prepare_pools_on(
+    dir: &DataDir,
+    initialized: bool,
+    options: &UpOptions,
+    paths: &[PathBuf],
+) -> Result<Vec<PoolDir>, UpError> {
     dir.purge_removed_pools()?;
     let existing = dir.scan_pools()?;
-    let plan = plan(&existing, initialized, options.pools, options.pool_size);
+    let absolute = paths.iter().map(std::path::absolute).collect::<Result<Vec<_>, _>>();
+    let paths = absolute.map_err(|source| UpError::Io { action: "find a --disk", source })?;
+    let new_disks = disks::unused(&paths, dir, &existing)?;
+    let with_disks = u32::try_from(existing.len() + new_disks.len()).unwrap_or(u32::MAX);
+    // Disks replace the default pools.
+    let wanted = if paths.is_empty() { options.pools } else { options.pools.max(Some(with_disks)) };
+    let plan = plan(&existing, initialized, wanted, options.pool_size);
     for note in &plan.notes {
         (options.progress)(note);
     }
@@ -65,19 +83,62 @@ pub async fn prepare_pools(dir: &DataDir, initialized: bool, options: &UpOptions
     {
         return Err(UpError::TooFewPools { replicas, pools: total });
     }
-    let size = options.pool_size.unwrap_or(DEFAULT_SIZE);
-    for number in plan.create {
-        (options.progress)(&format!("creating pool-{number}, {size} (sparse)"));
-        create(&options.program, dir, number, size).await?;
+    for pool in existing.iter().filter(|pool| pool.devices.is_empty()) {
+        // After the first start, an empty directory may be the mount point of a pool's disk.
+        let is_new = !initialized || paths.iter().any(|path| disks::belongs_to(path, dir, pool));
+        if is_new && dir.pool(&pool.name).is_dir() {
+            create_in_place(dir, pool.number, options).await?;
+        } else {
+            (options.progress)(&format!(
+                "WARNING: {} has no devices; is its disk mounted?",
+                dir.pool(&pool.name).display()
+            ));
+        }
     }
-    Ok(dir.scan_pools()?)
+    let mut new_disks = new_disks.into_iter();
+    for number in &plan.create {
+        create(dir, *number, new_disks.next(), options).await?;
+    }
+    let pools = dir.scan_pools()?;
+    if !plan.create.is_empty() && disks::share_one_disk(&pools) {
+        (options.progress)("all pools are on one disk, so their replicas do not protect against its loss; see --disk");
+    }
+    Ok(pools)
+}
+
+async fn create(dir: &DataDir, number: u32, disk: Option<Disk>, options: &UpOptions) -> Result<(), UpError> {
+    match disk {
+        None => create_sparse(dir.begin_pool(number)?, number, options).await?,
+        Some(Disk::Device(device)) => {
+            (options.progress)(&format!("creating pool-{number} on {}", device.display()));
+            let staged = dir.begin_pool(number)?;
+            disks::link_device(&device, &staged)?;
+            format(&options.program, number, staged.into()).await?;
+        }
+        Some(Disk::Directory(directory)) => {
+            disks::link_directory(&directory, dir, number)?;
+            return create_in_place(dir, number, options).await;
+        }
+    }
+    Ok(dir.finish_pool(number)?)
+}
+
+async fn create_in_place(dir: &DataDir, number: u32, options: &UpOptions) -> Result<(), UpError> {
+    create_sparse(dir.begin_pool_in_place(number)?, number, options).await?;
+    Ok(dir.finish_pool_in_place(number)?)
+}
+
+async fn create_sparse(file: PathBuf, number: u32, options: &UpOptions) -> Result<(), UpError> {
+    let size = options.pool_size.unwrap_or(DEFAULT_SIZE);
+    (options.progress)(&format!("creating pool-{number}, {size} (sparse)"));
+    let mut device = OsString::from(file);
+    device.push(format!(",size={}", size.0));
+    format(&options.program, number, device).await
 }
 
 /// Creates one pool in a child process: preallocating its journal takes seconds, and a signal must
 /// be able to end that at any point.
-async fn create(program: &Path, dir: &DataDir, number: u32, size: ByteSize) -> Result<(), UpError> {
-    let mut device = OsString::from(dir.begin_pool(number)?);
-    device.push(format!(",size={}", size.0));
+async fn format(program: &Path, number: u32, device: OsString) -> Result<(), UpError> {
     let output = tokio::process::Command::new(program)
         .args(["pool", "create", "--name", &format!("pool-{number}"), "--device"])
         .arg(device)
@@ -92,7 +153,7 @@ async fn create(program: &Path, dir: &DataDir, number: u32, size: ByteSize) -> R
         let stderr = String::from_utf8_lossy(&output.stderr);
         return Err(UpError::CreatePool { number, detail: format!("{} ({})", stderr.trim(), output.status) });
     }
-    Ok(dir.finish_pool(number)?)
+    Ok(())
 }
 
 #[cfg(test)]

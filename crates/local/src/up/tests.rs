@@ -82,6 +82,36 @@ async fn more_replicas_than_pools_are_refused_before_any_pool_is_created() {
 }
 
 #[tokio::test]
+async fn an_empty_mount_point_gets_a_pool_only_at_the_first_start() {
+    let fixture = Fixture::new();
+    let (dir, pool) = (&fixture.dir, fixture.dir.pool("pool-1"));
+    std::fs::create_dir_all(pool.join("lost+found")).unwrap();
+    let pools = prepare_pools(dir, false, &options()).await.unwrap();
+    assert_eq!((pools.len(), &pools[1].devices), (3, &vec![pool.join("disk-0.img")]));
+    // It looks like this while its disk is not mounted.
+    std::fs::remove_file(pool.join("disk-0.img")).unwrap();
+    let pools = prepare_pools(dir, true, &UpOptions { pools: Some(3), ..options() }).await.unwrap();
+    assert_eq!((pools.len(), pools[1].devices.len()), (3, 0));
+}
+
+#[tokio::test]
+async fn each_disk_gets_one_pool_which_is_not_created_again_while_the_disk_is_missing() {
+    let (fixture, mounts) = (Fixture::new(), tempfile::tempdir().unwrap());
+    let disks = ["a", "b", "a/."].map(|name| mounts.path().join(name));
+    disks[..2].iter().for_each(|disk| std::fs::create_dir(disk).unwrap());
+    let devices = async |dir: &DataDir, initialized| {
+        let pools = pools::prepare_pools_on(dir, initialized, &options(), &disks).await?;
+        Ok::<_, UpError>(pools.iter().map(|pool| pool.devices.len()).collect::<Vec<_>>())
+    };
+    assert_eq!(devices(&fixture.dir, false).await.unwrap(), [1, 1]);
+    assert!(disks[1].join("ballast-pool/disk-0.img").exists());
+    std::fs::remove_dir_all(disks[1].join("ballast-pool")).unwrap();
+    assert_eq!(devices(&fixture.dir, true).await.unwrap(), [1, 0]);
+    let refused = devices(&Fixture::new().dir, false).await.unwrap_err().to_string();
+    assert!(refused.contains("another data directory"), "{refused}");
+}
+
+#[tokio::test]
 async fn a_killed_pool_restarts_and_receives_its_peers() {
     let fixture = Fixture::new();
     let prepared = prepare_pools(&fixture.dir, true, &options()).await.unwrap();
@@ -145,7 +175,7 @@ async fn each_target_needs_an_nvme_portal_of_its_own() {
     target.standby = Some("127.0.0.1:3261".parse().unwrap());
     assert!(matches!(nvme.check(&target).await, Err(NvmeError::Standby)));
     nvme.standby = Some(second);
-    assert_eq!(nvme.child_args("target"), ["--nvme-portal=127.0.0.1:4420"]);
-    assert_eq!(nvme.child_args("standby"), ["--nvme-portal=[::1]:4421"]);
+    assert_eq!(nvme.child_args("target"), ["--nvme-portal=127.0.0.1:4420", "--nvme-peer=[::1]:4421"]);
+    assert_eq!(nvme.child_args("standby"), ["--nvme-portal=[::1]:4421", "--nvme-peer=127.0.0.1:4420"]);
     assert!(nvme.child_args("pool-0").is_empty());
 }

@@ -45,8 +45,8 @@ const REMINDERS: [u64; 2] = [3, 20];
 /// What a controller presents.
 pub(crate) enum Subject {
     Volume(Namespace),
-    /// The subsystems that the host may use, and their address.
-    Discovery(Vec<String>, SocketAddr),
+    /// The subsystems that the host may use, and the portals at which it finds each.
+    Discovery(Vec<String>, Vec<SocketAddr>),
 }
 
 impl Subject {
@@ -105,6 +105,11 @@ impl Admin {
 
     pub(crate) fn phase(&self) -> Phase {
         self.phase
+    }
+
+    /// Whether the host has ended this path on purpose. It does not shut a controller down for a reset.
+    pub(crate) fn is_shut_down(&self) -> bool {
+        self.configuration & CC_SHUTDOWN != 0
     }
 
     /// Whether the host would learn of a change of the ANA state at once.
@@ -223,7 +228,7 @@ impl Admin {
         command.expect_data_len(4 * (u64::from(dwords) + 1))?;
         let page = match subject {
             Subject::Volume(namespace) => self.volume_log(command, namespace)?,
-            Subject::Discovery(names, portal) if command.0[40] == logs::DISCOVERY => logs::discovery(names, *portal),
+            Subject::Discovery(names, portals) if command.0[40] == logs::DISCOVERY => logs::discovery(names, portals),
             Subject::Discovery(..) => return Err(Status::INVALID_LOG_PAGE),
         };
         let offset = usize::try_from(command.qword(12)).ok().filter(|offset| offset.is_multiple_of(4));
@@ -238,11 +243,13 @@ impl Admin {
         let reported = self.reported.get_or_insert(*current);
         Ok(match command.0[40] {
             logs::ERRORS => logs::errors(),
-            logs::HEALTH => logs::health(),
+            logs::HEALTH => logs::health(current),
             logs::FIRMWARE_SLOTS => logs::firmware_slots(),
             logs::CHANGED_NAMESPACES => {
-                let page =
-                    logs::changed_namespaces(reported.state != current.state || self.masked & NAMESPACE_NOTICES != 0);
+                let page = logs::changed_namespaces(
+                    current,
+                    reported.state != current.state || self.masked & NAMESPACE_NOTICES != 0,
+                );
                 if !retains_event {
                     reported.state = current.state;
                     self.masked &= !NAMESPACE_NOTICES;
@@ -256,7 +263,7 @@ impl Admin {
                     self.ana_changes = changes;
                     self.masked &= !ANA_NOTICES;
                 }
-                logs::ana(current.ana, changes, groups_only)
+                logs::ana(current, changes, groups_only)
             }
             _ => return Err(Status::INVALID_LOG_PAGE),
         })

@@ -184,7 +184,7 @@ impl Transaction {
         }
         let (response, host_challenge) = data[VALUES..VALUES + 2 * len].split_at(len);
         let (sequence, challenge) = self.nonce[..4 + len].split_at(4);
-        let Names { host, subsystem } = &self.names;
+        let Names { host, subsystem, .. } = &self.names;
         let expected = self.respond(algorithm, &self.keys.host, [challenge, sequence], ["HostHost", host, subsystem]);
         if !bool::from(expected.as_ref().ct_eq(response)) {
             return Err(Failure::Rejected);

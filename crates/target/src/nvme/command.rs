@@ -5,8 +5,6 @@ use bytes::Bytes;
 use super::wire::{le16, le32, le64};
 
 pub(crate) const COMMAND_LEN: usize = 64;
-/// The id of the only namespace.
-pub(super) const NAMESPACE: u32 = 1;
 pub(super) const ALL_NAMESPACES: u32 = u32::MAX;
 const FABRICS: u8 = 0x7f;
 

@@ -1,5 +1,7 @@
 //! The first command of every queue (Base, "Connect Command and Response").
 
+use ballast_api::nvme::split_host;
+
 use super::command::{Command, Completion, Status, fabrics};
 use super::limits::{MAX_DEPTH, MAX_IO_QUEUES, MAX_NQN};
 use super::wire::le16;
@@ -30,9 +32,12 @@ impl Parameter {
 }
 
 /// The NQNs at the two ends of a controller.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq)]
 pub(crate) struct Names {
+    /// Without its proof, so that it may be shown.
     pub(crate) host: String,
+    /// The secret end of the NQN of an attached host that cannot authenticate.
+    pub(crate) proof: Option<String>,
     pub(crate) subsystem: String,
 }
 
@@ -42,7 +47,6 @@ impl Names {
     }
 }
 
-#[derive(Debug)]
 pub(crate) struct Connect {
     pub(crate) names: Names,
     /// 0 for the admin queue, which creates a controller.
@@ -65,10 +69,10 @@ impl Connect {
         if format != 0 {
             return Err(Status::INCOMPATIBLE_FORMAT.into());
         }
-        let names = Names {
-            subsystem: nqn(&data[256..512]).ok_or_else(|| Parameter::Subsystem.invalid())?,
-            host: nqn(&data[512..768]).ok_or_else(|| Parameter::Host.invalid())?,
-        };
+        let subsystem = nqn(&data[256..512]).ok_or_else(|| Parameter::Subsystem.invalid())?;
+        let host = nqn(&data[512..768]).ok_or_else(|| Parameter::Host.invalid())?;
+        let (host, proof) = split_host(&host);
+        let names = Names { host: host.to_owned(), proof: proof.map(str::to_owned), subsystem };
         let controller = le16(data, 16);
         if queue > MAX_IO_QUEUES || (queue > 0 && names.is_discovery()) {
             return Err(Parameter::Queue.invalid());

@@ -7,7 +7,8 @@ use ballast_api::nvme::MODEL;
 use ballast_client::{ATOMIC, LOGICAL_BLOCK};
 use data_encoding::HEXLOWER;
 
-use super::command::{ALL_NAMESPACES, COMMAND_LEN, Command, Completion, NAMESPACE, Status};
+use super::command::{ALL_NAMESPACES, COMMAND_LEN, Command, Completion, Status};
+use super::health::Health;
 use super::limits::{DEALLOCATE_BLOCKS, KEEP_ALIVE_STEP, MAX_DEPTH, MAX_EVENT_REQUESTS, MAX_IN_CAPSULE, MAX_TRANSFER};
 use super::wire::{put, put_ascii};
 use crate::scsi::UnitState;
@@ -32,9 +33,12 @@ pub(crate) enum AnaState {
 /// A volume as one controller sees it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Namespace {
+    /// A controller has only this one. See [`crate::hosts`] for why it is not always 1.
+    pub(crate) id: u32,
     pub(crate) uuid: [u8; 16],
     pub(crate) state: UnitState,
     pub(crate) ana: AnaState,
+    pub(crate) health: Health,
 }
 
 /// `namespace` is `None` on a discovery controller.
@@ -48,17 +52,19 @@ pub(super) fn identify(
     let mut page = vec![0; PAGE];
     let (cns, is_nvm_set) = (command.0[40], command.0[47] == 0);
     match (cns, namespace, command.namespace()) {
-        (0, Some(namespace), NAMESPACE) => describe_namespace(&mut page, namespace),
+        (0, Some(namespace), asked) if asked == namespace.id => describe_namespace(&mut page, namespace),
+        // An id that is valid but inactive.
+        (0, Some(namespace), asked) if (1..namespace.id).contains(&asked) => {}
         (1, ..) => describe_controller(&mut page, id, nqn, namespace),
         // The active namespaces above the given id.
-        (2, Some(_), 0) => put(&mut page, 0, NAMESPACE.to_le_bytes()),
+        (2, Some(namespace), after) if after < namespace.id => put(&mut page, 0, namespace.id.to_le_bytes()),
         (2, Some(_), after) if after < ALL_NAMESPACES - 1 => {}
         // The identification descriptors: NGUID and UUID.
-        (3, Some(Namespace { uuid, .. }), NAMESPACE) => {
+        (3, Some(Namespace { id, uuid, .. }), asked) if asked == *id => {
             put(&mut page, 0, [&[2, 16, 0, 0][..], uuid, &[3, 16, 0, 0], uuid].concat());
         }
         // The namespace and the controller in the NVM command set.
-        (5, Some(_), NAMESPACE) if is_nvm_set => {}
+        (5, Some(namespace), asked) if is_nvm_set && asked == namespace.id => {}
         (6, Some(_), _) if is_nvm_set => {
             page[1] = 13; // WZSL: 32 MiB, all that the command can express
             page[3] = u8::MAX; // DMRL
@@ -90,9 +96,7 @@ fn describe_controller(page: &mut [u8], id: u16, nqn: &str, namespace: Option<&N
     put(page, 514, MAX_DEPTH.to_le_bytes()); // MAXCMD
     put(page, 536, (1_u32 | 1 << 20 | 1 << 21).to_le_bytes()); // SGLS: offsets and transport descriptors
     put(page, 768, nqn);
-    if namespace.is_none() {
-        return;
-    }
+    let Some(namespace) = namespace else { return };
     page[76] = 0b1011; // CMIC: several ports, several controllers, ANA
     put(page, 92, (NAMESPACE_NOTICES | ANA_NOTICES).to_le_bytes()); // OAES
     page[96] = 1; // CTRATT: 128-bit host identifiers
@@ -102,10 +106,10 @@ fn describe_controller(page: &mut [u8], id: u16, nqn: &str, namespace: Option<&N
     put(page, 344, ANA_GROUP.to_le_bytes()); // ANAGRPMAX
     put(page, 348, ANA_GROUP.to_le_bytes()); // NANAGRPID
     put(page, 512, [0x66, 0x44]); // SQES, CQES
-    put(page, 516, NAMESPACE.to_le_bytes()); // NN
+    put(page, 516, namespace.id.to_le_bytes()); // NN
     page[520] = 0b1101; // ONCS: Compare, Dataset Management, Write Zeroes
     page[525] = 0b110; // VWC: no volatile cache, and Flush accepts the broadcast namespace
-    put(page, 540, NAMESPACE.to_le_bytes()); // MNAN
+    put(page, 540, 1_u32.to_le_bytes()); // MNAN
     put(page, 1792, (((COMMAND_LEN + MAX_IN_CAPSULE) / 16) as u32).to_le_bytes()); // IOCCSZ
     page[1796] = 1; // IORCSZ
     page[1803] = 1; // MSDBD

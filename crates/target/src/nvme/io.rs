@@ -6,7 +6,7 @@ use ballast_client::{BlockDevice, DeviceError, LOGICAL_BLOCK};
 use bytes::Bytes;
 use futures_util::future::join_all;
 
-use super::command::{ALL_NAMESPACES, Command, Completion, NAMESPACE, Status};
+use super::command::{ALL_NAMESPACES, Command, Completion, Status};
 use super::limits::DEALLOCATE_BLOCKS;
 use super::wire::{le32, le64};
 use crate::latency::Kind;
@@ -68,16 +68,17 @@ fn deallocated(command: &Command, data: &[u8], unit: UnitState) -> Result<Vec<Ra
 }
 
 impl Operation {
-    pub(crate) fn parse(command: &Command, data: &[u8], unit: UnitState) -> Result<Self, Status> {
+    pub(crate) fn parse(command: &Command, data: &[u8], namespace: u32, unit: UnitState) -> Result<Self, Status> {
         let range = || byte_range(command.qword(10), (command.dword(12) & 0xffff) + 1, unit);
-        let operation = match (command.opcode(), command.namespace()) {
-            (FLUSH, NAMESPACE | ALL_NAMESPACES) => Self::Flush,
-            (READ, NAMESPACE) => Self::Read(range()?),
-            (WRITE, NAMESPACE) => Self::Write(range()?),
-            (COMPARE, NAMESPACE) => Self::Compare(range()?),
-            (WRITE_ZEROES, NAMESPACE) => Self::WriteZeroes(range()?),
-            (DATASET_MANAGEMENT, NAMESPACE) => Self::Deallocate(deallocated(command, data, unit)?),
-            (FLUSH | READ | WRITE | COMPARE | WRITE_ZEROES | DATASET_MANAGEMENT, _) => {
+        let is_own = command.namespace() == namespace;
+        let operation = match command.opcode() {
+            FLUSH if is_own || command.namespace() == ALL_NAMESPACES => Self::Flush,
+            READ if is_own => Self::Read(range()?),
+            WRITE if is_own => Self::Write(range()?),
+            COMPARE if is_own => Self::Compare(range()?),
+            WRITE_ZEROES if is_own => Self::WriteZeroes(range()?),
+            DATASET_MANAGEMENT if is_own => Self::Deallocate(deallocated(command, data, unit)?),
+            FLUSH | READ | WRITE | COMPARE | WRITE_ZEROES | DATASET_MANAGEMENT => {
                 return Err(Status::INVALID_NAMESPACE);
             }
             _ => return Err(Status::INVALID_OPCODE),

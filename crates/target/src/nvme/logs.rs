@@ -3,8 +3,7 @@
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::net::SocketAddr;
 
-use super::command::NAMESPACE;
-use super::identify::{ANA_GROUP, AnaState, FIRMWARE};
+use super::identify::{ANA_GROUP, FIRMWARE, Namespace};
 use super::limits::MAX_DEPTH;
 use super::wire::{put, put_ascii};
 
@@ -24,9 +23,16 @@ pub(super) fn errors() -> Vec<u8> {
 }
 
 /// "SMART / Health Information". A volume does not wear, and its counters are in the metrics.
-pub(super) fn health() -> Vec<u8> {
-    let mut page = vec![0; 512];
-    page[3] = 100; // available spare, in percent
+pub(super) fn health(namespace: &Namespace) -> Vec<u8> {
+    /// A volume has no sensor, and the page cannot say so. Tools take 0 K for a fault.
+    const NOMINAL_KELVIN: u16 = 293;
+    let (mut page, health) = (vec![0; 512], namespace.health);
+    // The critical warnings: no spare capacity, and degraded reliability.
+    page[0] = u8::from(health.is_full) | u8::from(health.media_errors > 0) << 2;
+    put(&mut page, 1, NOMINAL_KELVIN.to_le_bytes());
+    // The available spare capacity and its threshold, in percent.
+    put(&mut page, 3, [if health.is_full { 0 } else { 100 }, 1]);
+    put(&mut page, 160, health.media_errors.to_le_bytes());
     page
 }
 
@@ -39,36 +45,37 @@ pub(super) fn firmware_slots() -> Vec<u8> {
 }
 
 /// "Changed Namespace List".
-pub(super) fn changed_namespaces(has_changed: bool) -> Vec<u8> {
+pub(super) fn changed_namespaces(namespace: &Namespace, has_changed: bool) -> Vec<u8> {
     let mut page = vec![0; 4096];
     if has_changed {
-        put(&mut page, 0, NAMESPACE.to_le_bytes());
+        put(&mut page, 0, namespace.id.to_le_bytes());
     }
     page
 }
 
 /// "Asymmetric Namespace Access": a header, one group, and its namespace.
-pub(super) fn ana(state: AnaState, changes: u64, groups_only: bool) -> Vec<u8> {
+pub(super) fn ana(namespace: &Namespace, changes: u64, groups_only: bool) -> Vec<u8> {
     let mut page = vec![0; 48];
     put(&mut page, 0, changes.to_le_bytes());
     page[8] = 1;
     put(&mut page, 16, ANA_GROUP.to_le_bytes());
-    page[32] = state as u8;
+    page[32] = namespace.ana as u8;
     if !groups_only {
         page[20] = 1;
-        page.extend(NAMESPACE.to_le_bytes());
+        page.extend(namespace.id.to_le_bytes());
     }
     page
 }
 
 /// "Discovery Log Page". Its generation is a hash of its content, which reveals nothing about other hosts' volumes.
-pub(super) fn discovery(subsystems: &[String], portal: SocketAddr) -> Vec<u8> {
-    let mut page = vec![0; RECORD * (1 + subsystems.len())];
+pub(super) fn discovery(subsystems: &[String], portals: &[SocketAddr]) -> Vec<u8> {
+    let paths: Vec<_> = subsystems.iter().flat_map(|nqn| portals.iter().map(move |portal| (nqn, portal))).collect();
+    let mut page = vec![0; RECORD * (1 + paths.len())];
     let mut generation = DefaultHasher::new();
-    subsystems.hash(&mut generation);
+    paths.hash(&mut generation);
     put(&mut page, 0, (generation.finish() as u32).to_le_bytes());
-    put(&mut page, 8, (subsystems.len() as u64).to_le_bytes());
-    for (entry, nqn) in page.chunks_exact_mut(RECORD).skip(1).zip(subsystems) {
+    put(&mut page, 8, (paths.len() as u64).to_le_bytes());
+    for (entry, (nqn, portal)) in page.chunks_exact_mut(RECORD).skip(1).zip(paths) {
         // TCP, the address family, an NVM subsystem, and no secure channel required.
         put(entry, 0, [3, if portal.is_ipv4() { 1 } else { 2 }, 2, 2]);
         // The port id, any controller, and the largest admin queue.

@@ -14,6 +14,7 @@ pub(crate) mod admin;
 pub(crate) mod auth;
 pub(crate) mod command;
 pub(crate) mod connect;
+pub(crate) mod health;
 pub(crate) mod identify;
 pub(crate) mod io;
 pub(crate) mod limits;

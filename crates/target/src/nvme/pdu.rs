@@ -88,11 +88,17 @@ pub(super) struct Deframer {
     /// `None` until the connection is initialized.
     format: Option<Format>,
     is_io: bool,
+    /// The start of the PDU that was looked at last.
+    last_header: [u8; HEADER_LEN],
 }
 
 impl Deframer {
     pub(super) fn format(&self) -> Format {
         self.format.unwrap_or_default()
+    }
+
+    pub(super) fn last_header(&self) -> [u8; HEADER_LEN] {
+        self.last_header
     }
 
     /// Raises the limits to those of an I/O queue.
@@ -115,6 +121,8 @@ impl Deframer {
 
     /// The next complete PDU, or `None` if more bytes are needed.
     pub(super) fn next_pdu(&mut self) -> Result<Option<Pdu>, FatalError> {
+        let known = self.buffer.len().min(HEADER_LEN);
+        put(&mut self.last_header, 0, &self.buffer[..known]);
         let Some((start, len)) = self.check_header()? else { return Ok(None) };
         let total = le32(&self.buffer, 4) as usize;
         self.missing = total.saturating_sub(self.buffer.len());
@@ -250,7 +258,9 @@ impl Output {
     }
 
     /// TCP, "Controller to Host Terminate Connection Request PDU". It has no digests.
-    pub(super) fn terminate(error: FatalError) -> Option<Self> {
+    ///
+    /// Its data is the start of the faulty PDU. SPDK rejects a request without any.
+    pub(super) fn terminate(error: FatalError, faulty: [u8; HEADER_LEN]) -> Option<Self> {
         let (status, field) = match error {
             FatalError::Field(at) => (1, at),
             FatalError::Sequence => (2, 0),
@@ -262,7 +272,9 @@ impl Output {
         };
         let mut out = Self::new();
         put(&mut out.head, 8, [status, 0, field]);
-        out.head_len = Format::default().seal(&mut out.head, CONTROLLER_TERMINATE, 0);
+        put(&mut out.head, 0, [CONTROLLER_TERMINATE, 0, HEADER_LEN as u8, 0, 2 * HEADER_LEN as u8]);
+        put(&mut out.head, HEADER_LEN, faulty);
+        out.head_len = 2 * HEADER_LEN;
         Some(out)
     }
 

@@ -121,7 +121,8 @@ impl Queue {
 
     /// Handles all complete PDUs. After an error, send the output and close the connection.
     pub(crate) fn parse(&mut self, now: Instant) -> Result<(), FatalError> {
-        self.parse_all(now).inspect_err(|error| self.output.extend(Output::terminate(*error)))
+        self.parse_all(now)
+            .inspect_err(|error| self.output.extend(Output::terminate(*error, self.deframer.last_header())))
     }
 
     fn parse_all(&mut self, now: Instant) -> Result<(), FatalError> {

@@ -12,6 +12,7 @@ use super::admin::{Admin, Subject};
 use super::auth::{Keys, Transaction};
 use super::command::{Command, Completion, Status};
 use super::connect::{Connect, Names};
+use super::health::Health;
 use super::identify::{AnaState, Namespace};
 use super::io::Operation;
 use super::limits::{MAX_IN_CAPSULE, MAX_TRANSFER};
@@ -22,7 +23,13 @@ use crate::iscsi::digest::crc32c;
 use crate::scsi::UnitState;
 
 const UNIT: UnitState = UnitState { blocks: 1000, read_only: false };
-const NAMESPACE: Namespace = Namespace { uuid: [7; 16], state: UNIT, ana: AnaState::Inaccessible };
+const NAMESPACE: Namespace = Namespace {
+    id: 1,
+    uuid: [7; 16],
+    state: UNIT,
+    ana: AnaState::Inaccessible,
+    health: Health { is_full: false, media_errors: 0 },
+};
 
 fn command(opcode: u8, dwords: &[(usize, u32)]) -> Command {
     let mut entry = [0; 64];
@@ -122,6 +129,14 @@ fn an_oversized_pdu_is_refused_by_its_header() {
 }
 
 #[test]
+fn a_termination_request_quotes_the_faulty_header() {
+    let (mut queue, faulty) = (initialized(3), write(&[0; 8193]));
+    assert_eq!(feed(&mut queue, &faulty[..76]), Err(FatalError::TooLong));
+    let request = output(&mut queue).remove(0);
+    assert_eq!((&request[..4], le32(&request, 4), &request[24..]), (&[3, 0, 24, 0][..], 48, &faulty[..24]));
+}
+
+#[test]
 fn a_host_that_withholds_requested_data_cannot_fill_memory() {
     let mut queue = io_queue();
     feed(&mut queue, &pdu(4, &command(1, &[(8, MAX_TRANSFER as u32)]).0, &[]).repeat(2)).unwrap();
@@ -186,7 +201,7 @@ proptest! {
     fn every_admin_command_gets_one_response(
         commands in vec((select(vec![2, 6, 8, 9, 10, 0x18, 0x7f, 0x80]), vec(dword(), 6)), 20), is_discovery: bool,
     ) {
-        let discovery = Subject::Discovery(vec!["n".repeat(223)], "[::1]:4420".parse().unwrap());
+        let discovery = Subject::Discovery(vec!["n".repeat(223)], vec!["[::1]:4420".parse().unwrap()]);
         let subject = if is_discovery { discovery } else { Subject::Volume(NAMESPACE) };
         for (opcode, values) in commands {
             let fields: Vec<_> = [1, 8, 10, 11, 12, 13].into_iter().zip(values).collect();
@@ -196,7 +211,7 @@ proptest! {
 
     #[test]
     fn accepted_ranges_lie_within_the_volume(low in dword(), high in select(vec![0, u32::MAX]), count in dword()) {
-        let parsed = Operation::parse(&command(8, &[(1, 1), (10, low), (11, high), (12, count)]), &[], UNIT);
+        let parsed = Operation::parse(&command(8, &[(1, 1), (10, low), (11, high), (12, count)]), &[], 1, UNIT);
         let (start, end) = (u64::from(low), u64::from(low) + u64::from(count as u16) + 1);
         let expected = (high == 0 && end <= UNIT.blocks).then_some(Operation::WriteZeroes(start * 512..end * 512));
         prop_assert_eq!(parsed, expected.ok_or(Status::OUT_OF_RANGE));
@@ -206,14 +221,14 @@ proptest! {
     fn deallocation_covers_each_listed_block_once(list in vec((0..80u32, 0..20u32), 1..10)) {
         let data: Vec<u8> = list.iter().flat_map(|&(lba, len)| [0, len, lba, 0]).flat_map(u32::to_le_bytes).collect();
         let command = command(9, &[(1, 1), (10, list.len() as u32 - 1), (11, 4)]);
-        let Ok(Operation::Deallocate(ranges)) = Operation::parse(&command, &data, UNIT) else { panic!("refused") };
+        let Ok(Operation::Deallocate(ranges)) = Operation::parse(&command, &data, 1, UNIT) else { panic!("refused") };
         for block in 0..100 {
             let is_listed = list.iter().any(|&(lba, len)| (lba..lba + len).contains(&block));
             let times = ranges.iter().filter(|range| range.contains(&(u64::from(block) * 512))).count();
             prop_assert_eq!(times, usize::from(is_listed));
         }
-        prop_assert_eq!(Operation::parse(&command, &data[1..], UNIT), Err(Status::SGL_LENGTH));
-        prop_assert_eq!(Operation::parse(&command, &data, UnitState { read_only: true, ..UNIT }), Err(Status::WRITE_PROTECTED));
+        prop_assert_eq!(Operation::parse(&command, &data[1..], 1, UNIT), Err(Status::SGL_LENGTH));
+        prop_assert_eq!(Operation::parse(&command, &data, 1, UnitState { read_only: true, ..UNIT }), Err(Status::WRITE_PROTECTED));
     }
 
     #[test]
@@ -229,7 +244,7 @@ proptest! {
     #[test]
     fn no_sequence_of_messages_authenticates_without_the_key(steps in vec((0..4usize, 0..200usize, any::<(Index, u8)>()), 1..8)) {
         let keys = Keys { host: Key::of_secret(b"a long secret").unwrap(), controller: None };
-        let mut transaction = Transaction::new(Names { host: "h".into(), subsystem: "s".into() }, keys, [9; _]);
+        let mut transaction = Transaction::new(Names { host: "h".into(), proof: None, subsystem: "s".into() }, keys, [9; _]);
         let call = |kind, len: usize| command(0x7f, &[(1, kind), (8, len as u32), (10, 0xe901_0100), (11, len as u32)]);
         let starts: [&[u8]; 4] = [&[0, 0, 0, 0, 0, 0, 0, 1, 1, 0, 1, 1, 1], &[1, 2, 0, 0, 0, 0, 32], &[1, 4], &[0, 0xf0]];
         for (index, (kind, len, (at, byte))) in steps.into_iter().enumerate() {

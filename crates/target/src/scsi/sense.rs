@@ -67,6 +67,8 @@ pub mod code {
     pub const MISCOMPARE: u16 = 0x1d00;
     /// INVALID COMMAND OPERATION CODE
     pub const INVALID_OPCODE: u16 = 0x2000;
+    /// ACCESS DENIED - NO ACCESS RIGHTS.
+    pub(crate) const NO_ACCESS: u16 = 0x2002;
     /// LOGICAL BLOCK ADDRESS OUT OF RANGE
     pub const OUT_OF_RANGE: u16 = 0x2100;
     /// INVALID FIELD IN CDB

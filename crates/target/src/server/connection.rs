@@ -4,6 +4,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use ballast_api::VolumeId;
 use ballast_client::BlockDevice;
 use ballast_rpc::accept::Slot;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -12,9 +13,11 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::timeout;
 
 use super::engine::{self, ConnectionInfo, Engine};
+use super::hosts::{Refusal, Visit};
 use super::reason::EndReason;
 use super::registry::{Control, Registration, Shared};
 use super::writer::Writer;
+use crate::hosts::rules::{Attachment, Route};
 use crate::iscsi::framing::Deframer;
 use crate::iscsi::keys::DEFAULT_RECV_DATA;
 use crate::iscsi::login::{LoginMachine, LoginOutcome, LoginStatus, LoginStep};
@@ -25,6 +28,15 @@ use crate::scsi::Attention;
 
 /// A normal session's registration and control channel; `None` for a discovery session.
 type Claim<D> = Option<(Registration<D>, mpsc::UnboundedReceiver<Control>)>;
+
+/// The result of a login.
+struct Login<D> {
+    outcome: LoginOutcome,
+    claim: Claim<D>,
+    attention: Attention,
+    /// `None` for a discovery session, or if the process records no hosts.
+    visit: Option<Visit>,
+}
 
 /// Serves a connection until it closes.
 pub(super) async fn serve<D: BlockDevice>(
@@ -40,7 +52,7 @@ pub(super) async fn serve<D: BlockDevice>(
         done = login => done,
         () = super::stopped(&mut stop) => return,
     };
-    let (outcome, claim, attention) = match done {
+    let Login { outcome, claim, attention, visit } = match done {
         Ok(done) => done,
         Err(reason) => {
             tracing::debug!(%peer, %reason, "connection ended before login was complete");
@@ -54,7 +66,9 @@ pub(super) async fn serve<D: BlockDevice>(
     let mut writer = Writer::new();
     writer.set_digests(digests);
     let session = Session::new(&outcome, attention);
-    let info = ConnectionInfo { local: stream.local_addr().unwrap_or(peer), initiator: outcome.initiator.clone() };
+    let (arrival, recorded) = visit.map(Visit::check_arrival).unzip();
+    let (local, initiator) = (stream.local_addr().unwrap_or(peer), outcome.initiator.clone());
+    let info = ConnectionInfo { local, initiator, arrival: arrival.unwrap_or_default() };
     let discovery = claim.is_none();
     // Discovery often needs no credentials, so such sessions must not be able to use up the slots.
     if discovery {
@@ -63,8 +77,15 @@ pub(super) async fn serve<D: BlockDevice>(
         slot.set_trusted()
     }
     let engine = Engine::new(shared, stream, info, deframer, writer, session, claim);
+    let run = async {
+        let (reason, visit) = futures_util::future::join(engine::run(engine), async { recorded?.await }).await;
+        if let (EndReason::Logout, Some(visit)) = (&reason, visit) {
+            visit.log_out().await;
+        }
+        reason
+    };
     let reason = tokio::select! {
-        reason = engine::run(engine) => reason,
+        reason = run => reason,
         expired = slot.expired(), if discovery => expired.into(),
         // Normal sessions get a logout request on their control channel. A discovery session has no
         // state to save.
@@ -78,7 +99,7 @@ async fn login<D: BlockDevice>(
     stream: &mut TcpStream,
     deframer: &mut Deframer,
     peer: SocketAddr,
-) -> Result<(LoginOutcome, Claim<D>, Attention), EndReason> {
+) -> Result<Login<D>, EndReason> {
     let mut machine = LoginMachine::new(shared.config.offer.clone(), shared.new_tsih(), shared.new_challenge()?);
     loop {
         let Some(pdu) = deframer.next_pdu()? else {
@@ -101,34 +122,52 @@ async fn login<D: BlockDevice>(
             }
             LoginStep::Drop => return Err(EndReason::NotLogin),
             LoginStep::Done(reply, outcome) => {
-                let claimed = match outcome.target.as_deref() {
-                    None => Ok(None),
-                    Some(iqn) => {
-                        // The claim may wait for older sessions to drain. Respond before the login
-                        // times out.
-                        let pending = timeout(
-                            shared.config.login_timeout * 3 / 4,
-                            shared.claim(iqn, &outcome, machine.chap_user(), peer),
-                        );
-                        pending.await.unwrap_or(Err(LoginStatus::ServiceUnavailable)).map(Some)
-                    }
-                };
-                let (claim, attention) = match claimed {
-                    Ok(None) => (None, Attention::PowerOn),
-                    Ok(Some((registration, control, true))) => (Some((registration, control)), Attention::NexusLoss),
-                    Ok(Some((registration, control, false))) => (Some((registration, control)), Attention::PowerOn),
+                // The claim may wait for older sessions to drain. Respond before the login times out.
+                let opened = open(shared, *outcome, machine.chap_user(), peer);
+                let opened = timeout(shared.config.login_timeout * 3 / 4, opened).await;
+                return match opened.unwrap_or(Err(LoginStatus::ServiceUnavailable)) {
+                    Ok(login) => Ok(send(stream, reply).await.map(|()| login)?),
                     Err(status) => {
                         // The rejection skips the StatSN of the unsent response. Initiators
                         // tolerate that.
                         send(stream, machine.refuse(status)).await?;
-                        return Err(EndReason::Login(status));
+                        Err(EndReason::Login(status))
                     }
                 };
-                send(stream, reply).await?;
-                return Ok((*outcome, claim, attention));
             }
         }
     }
+}
+
+/// Registers and records a normal session. The registration comes first, because it keeps a revert from starting.
+async fn open<D: BlockDevice>(
+    shared: &Shared<D>,
+    outcome: LoginOutcome,
+    chap_user: Option<&str>,
+    peer: SocketAddr,
+) -> Result<Login<D>, LoginStatus> {
+    let Some(iqn) = outcome.target.as_deref() else {
+        return Ok(Login { outcome, claim: None, attention: Attention::PowerOn, visit: None });
+    };
+    let (registration, control, has_replaced) = shared.claim(iqn, &outcome, chap_user, peer).await?;
+    let mut visit = None;
+    if let Some(hosts) = shared.hosts.get() {
+        let attachment = Attachment {
+            host: outcome.initiator.clone(),
+            address: peer.ip().to_canonical(),
+            volume: VolumeId::from_bytes(registration.target.unit.geometry.naa),
+            route: Route::Iscsi { isid: outcome.isid },
+        };
+        visit = Some(hosts.admit(iqn, attachment).await.map_err(|refusal| {
+            tracing::warn!(%peer, initiator = %outcome.initiator, target = iqn, "login refused: {refusal}");
+            match refusal {
+                Refusal::Outdated => LoginStatus::Forbidden,
+                Refusal::Unreadable(_) => LoginStatus::ServiceUnavailable,
+            }
+        })?);
+    }
+    let attention = if has_replaced { Attention::NexusLoss } else { Attention::PowerOn };
+    Ok(Login { outcome, claim: Some((registration, control)), attention, visit })
 }
 
 /// Sends a login response. Digests start with the full feature phase (RFC 7143 section 6.3).

@@ -27,6 +27,7 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Interval, MissedTickBehavior, Sleep, interval_at, sleep};
 
 use super::budget::Share;
+use super::hosts::ArrivalCheck;
 use super::reason::EndReason;
 use super::registry::{Control, Portal, Registration, Shared, Target};
 use super::throttle::{Gate, Throttle};
@@ -35,15 +36,17 @@ use crate::iscsi::framing::Deframer;
 use crate::iscsi::pdu::{opcode, opcode_of};
 use crate::iscsi::session::{AsyncEvent, Env, Event, MAX_SESSION_DATA, Session, Work};
 use crate::latency::{Kind, Trace};
-use crate::scsi::{Completion, InitiatorPort, LogicalUnit, execute};
+use crate::scsi::sense::code;
+use crate::scsi::{Completion, InitiatorPort, LogicalUnit, Sense, execute};
 
 /// Seconds that an initiator should wait before it reconnects to a target that dropped it.
 const RECONNECT_AFTER: u16 = 1;
 
-/// The local address and the initiator name of a connection.
+/// What the login has established about a connection.
 pub(super) struct ConnectionInfo {
     pub(super) local: SocketAddr,
     pub(super) initiator: String,
+    pub(super) arrival: ArrivalCheck,
 }
 
 /// A connection in the full feature phase.
@@ -174,8 +177,8 @@ pub(super) async fn run<D: BlockDevice>(mut engine: Engine<D>) -> EndReason {
     })
     .await;
     // Close the socket immediately. The session stays registered until its device calls return.
-    let Engine { stream, registration, control, acks, writer, gate, .. } = engine;
-    drop((stream, writer, gate));
+    let Engine { stream, registration, control, acks, writer, gate, info, .. } = engine;
+    drop((stream, writer, gate, info));
     // A command that is only waiting for preempted sessions writes nothing more. Those sessions may
     // be waiting for this one, so acknowledge their resets before waiting for such commands.
     std::future::poll_fn(|cx| {
@@ -225,7 +228,9 @@ impl<D: BlockDevice> Engine<D> {
                 self.gate.leave_queue();
             }
             while may_start && let Some(work) = self.gate.next_work(cx, &mut self.session, self.writer.backlog()) {
-                if let Some(command) = launch(*started.get_or_insert_with(Instant::now), work) {
+                if !self.info.arrival.allows(&work.command) {
+                    self.session.on_completion(work.itt, Completion::check(Sense::illegal(code::NO_ACCESS)));
+                } else if let Some(command) = launch(*started.get_or_insert_with(Instant::now), work) {
                     running.push(command);
                 }
             }
@@ -247,7 +252,9 @@ impl<D: BlockDevice> Engine<D> {
                     return Poll::Ready(reason);
                 }
                 if self.session.is_closing() {
-                    return Poll::Ready(EndReason::Logout);
+                    // A request to log out sets the deadline.
+                    let is_voluntary = self.session.has_logged_out() && self.deadline.is_none();
+                    return Poll::Ready(if is_voluntary { EndReason::Logout } else { EndReason::Dismissed });
                 }
             }
             let flushed_some = self.writer.backlog() < before;
@@ -299,7 +306,7 @@ impl<D: BlockDevice> Engine<D> {
 
     /// Handles the complete PDUs, up to and including the first text request.
     fn parse_input(&mut self, unit: Option<&LogicalUnit<D>>) {
-        let ConnectionInfo { local, initiator } = &self.info;
+        let ConnectionInfo { local, initiator, .. } = &self.info;
         let portal = Portal { shared: &*self.shared, initiator, local: *local };
         let env = Env { unit: unit.map(LogicalUnit::state), targets: &portal };
         let parsed = loop {

@@ -12,6 +12,7 @@ mod budget;
 mod config;
 mod connection;
 mod engine;
+mod hosts;
 mod nvme;
 mod portals;
 mod reason;
@@ -24,6 +25,7 @@ use std::collections::BTreeSet;
 use std::future::Future;
 use std::io;
 use std::net::SocketAddr;
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use ballast_api::{Frontend, IoLimits};
@@ -123,7 +125,8 @@ impl<D: BlockDevice> TargetServer<D> {
         config.portals = bound(Frontend::Iscsi).collect();
         let shared = Arc::new(Shared::new(config));
         let fabric = Arc::new(Fabric::new(shared.clone()));
-        let nvme_addrs = bound(Frontend::Nvme).collect();
+        let nvme_addrs: Arc<[SocketAddr]> = bound(Frontend::Nvme).collect();
+        fabric.add_portals(&nvme_addrs);
         let server = Self { shared: shared.clone(), fabric: fabric.clone(), nvme_addrs, stop: Arc::new(stop), stopped };
         let mut task = JoinSet::new(); // aborts on drop
         task.spawn(async move {
@@ -147,6 +150,18 @@ impl<D: BlockDevice> TargetServer<D> {
     /// The bound NVMe/TCP addresses.
     pub fn nvme_addrs(&self) -> Vec<SocketAddr> {
         self.nvme_addrs.to_vec()
+    }
+
+    /// Records attachments below this directory, and shuts out outdated ones. Call it once, before adding a target.
+    #[doc(hidden)]
+    pub fn record_hosts(&self, directory: PathBuf) {
+        assert!(self.shared.hosts.set(hosts::Hosts::new(directory)).is_ok(), "hosts are recorded in one directory");
+    }
+
+    /// Adds the NVMe/TCP portals of another target of the same volumes to the discovery log.
+    #[doc(hidden)]
+    pub fn add_nvme_peers(&self, portals: &[SocketAddr]) {
+        self.fabric.add_portals(portals);
     }
 
     /// Serves a device as LUN 0 of an iSCSI target or, if the name is an NQN, as namespace 1 of an NVMe subsystem.

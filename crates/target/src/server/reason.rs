@@ -5,6 +5,7 @@ use std::io;
 use ballast_client::DeviceError;
 use ballast_rpc::accept::Expired;
 
+use super::hosts::Refusal;
 use crate::iscsi::framing::FrameError;
 use crate::iscsi::login::LoginStatus;
 use crate::iscsi::session::SessionError;
@@ -17,6 +18,9 @@ pub(super) enum EndReason {
     ClosedByInitiator,
     #[error("logged out")]
     Logout,
+    /// The initiator keeps its disk, and logs in again.
+    #[error("logged out at the target's request, or by a cold reset")]
+    Dismissed,
     #[error("{0}")]
     ClosedByTarget(&'static str),
     #[error("the initiator did not respond to a ping")]
@@ -27,6 +31,8 @@ pub(super) enum EndReason {
     Login(LoginStatus),
     #[error("not an iSCSI login")]
     NotLogin,
+    #[error(transparent)]
+    Host(#[from] Refusal),
     #[error(transparent)]
     Expired(#[from] Expired),
     #[error(transparent)]

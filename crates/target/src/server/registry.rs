@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU16, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockWriteGuard};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, RwLock, RwLockWriteGuard};
 
 use ballast_api::Frontend;
 use ballast_client::{Attachments, BlockDevice};
@@ -17,12 +17,14 @@ use tokio::time::{Duration, sleep, timeout};
 
 use super::access::{self, TargetAccess};
 use super::budget::Budget;
+use super::hosts::Hosts;
 use super::throttle::Throttle;
 use super::{ServerConfig, ServerError};
 use crate::iscsi::digest::Digests;
 use crate::iscsi::login::{Access, Challenge, ChapAccount, Directory, LoginOutcome, LoginStatus, PORTAL_GROUP};
 use crate::iscsi::session::TargetList;
 use crate::latency::Latency;
+use crate::nvme::health::HealthCounters;
 use crate::scsi::{Attention, InitiatorPort, LogicalUnit};
 
 /// How often a login checks whether its device is ready.
@@ -84,6 +86,7 @@ pub(super) struct Target<D> {
     pub(super) throttle: Arc<Throttle>,
     /// An NVMe command has waited for the device in vain, and none has reached it since.
     pub(super) is_unavailable: AtomicBool,
+    pub(super) health: HealthCounters,
     access: RwLock<TargetAccess>,
     sessions: Mutex<Sessions>,
 }
@@ -248,6 +251,8 @@ struct Redirect {
 pub(super) struct Shared<D> {
     pub(super) config: ServerConfig,
     pub(super) budget: Arc<Budget>,
+    /// Unset if the process records no hosts.
+    pub(super) hosts: OnceLock<Arc<Hosts>>,
     targets: RwLock<BTreeMap<String, Arc<Target<D>>>>,
     /// Redirects by IQN, used when the IQN is not in `targets`.
     redirects: RwLock<BTreeMap<String, Redirect>>,
@@ -325,7 +330,7 @@ impl<D: BlockDevice> Shared<D> {
         let (targets, redirects) = (RwLock::default(), RwLock::default());
         let (next_tsih, next_id) = (AtomicU16::new(1), AtomicU64::new(1));
         let started = AtomicBool::new(!config.starting);
-        Self { config, budget, targets, redirects, started, discovery, next_tsih, next_id }
+        Self { config, budget, hosts: OnceLock::new(), targets, redirects, started, discovery, next_tsih, next_id }
     }
 
     pub(super) fn set_discovery(&self, account: Option<Arc<ChapAccount>>) {
@@ -362,6 +367,7 @@ impl<D: BlockDevice> Shared<D> {
                 latency,
                 throttle,
                 is_unavailable: AtomicBool::new(false),
+                health: HealthCounters::default(),
                 access,
                 sessions: Mutex::default(),
             }),

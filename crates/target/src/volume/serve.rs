@@ -84,6 +84,12 @@ pub struct Features {
     /// Overlap with the previous and the next process: wait at startup for a volume's owner to
     /// leave, and at shutdown for a successor.
     pub handover: bool,
+    /// The directory in which attachments are recorded, so that outdated ones are shut out.
+    #[doc(hidden)]
+    pub hosts: Option<PathBuf>,
+    /// The NVMe/TCP addresses of the other target, for discovery.
+    #[doc(hidden)]
+    pub nvme_peers: Vec<SocketAddr>,
 }
 
 /// The configuration of a target process.
@@ -172,7 +178,7 @@ pub fn serve_target_with(
 }
 
 async fn run(options: TargetOptions, features: Features) -> Result<(), ServeTargetError> {
-    let Features { require_attachment, limits, nvme_portals, handover } = features;
+    let Features { require_attachment, limits, nvme_portals, handover, hosts, nvme_peers } = features;
     let TargetOptions { portals, advertise, chap, control, volumes, metrics, mut shutdown, .. } = options;
     let TargetOptions { io_wait, initiators, standby, changes, .. } = options;
     let settings = Settings { io_wait, initiators, standby, require_attachment, handover };
@@ -186,6 +192,10 @@ async fn run(options: TargetOptions, features: Features) -> Result<(), ServeTarg
         ..ServerConfig::new(portals)
     };
     let (server, running) = TargetServer::bind_with_nvme(config, nvme_portals).await?;
+    server.add_nvme_peers(&nvme_peers);
+    if let Some(directory) = hosts {
+        server.record_hosts(directory);
+    }
     let portals = server.local_addrs();
     tracing::info!(?portals, nvme_portals = ?server.nvme_addrs(), %control, "target is serving");
     let served = Volumes::new(server.clone(), accounts, settings);

@@ -5,9 +5,10 @@ mod host;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ballast_api::IoLimits;
-use ballast_api::nvme::HOST_PREFIX;
+use ballast_api::nvme::{HOST_PREFIX, host_proof};
+use ballast_api::{IoLimits, VolumeId};
 use ballast_target::attachments::Attachments;
+use ballast_target::internal::HostRecords;
 use ballast_target::iscsi::login::{ChapAccount, Credentials};
 use ballast_target::{BlockDevice as _, DeviceError, ServerConfig, TargetAccess, TargetServer};
 use futures_util::future::try_join_all;
@@ -16,7 +17,7 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use self::host::{Failure, Host};
-use crate::common::{GatedDevice, IQN, Initiator};
+use crate::common::{GatedDevice, IQN, Initiator, eventually};
 
 const NQN: &str = "nqn.2026-01.test:one";
 const DISCOVERY: &str = "nqn.2014-08.org.nvmexpress.discovery";
@@ -66,6 +67,24 @@ async fn a_host_without_the_key_gets_nothing_on_any_queue() {
     assert_eq!(without.queue(controller.id, 2).await.unwrap().1.read().await, Err(AUTHENTICATION_REQUIRED));
     assert_eq!(host.queue(controller.id, 2).await.unwrap().1.read().await, Ok(0), "failed attempts take no queue");
     assert_eq!(controller.io.read().await, Ok(0));
+}
+
+#[tokio::test]
+async fn a_secret_host_nqn_replaces_the_key_and_is_revoked_like_it() {
+    let (server, stranger, device) = serve(|_| {}).await;
+    let (public, secret) = attach(&device, "csi-a");
+    let [name, guess] = [secret.as_bytes(), b"guess"].map(|secret| format!("{public}{}", host_proof(secret)));
+    let (host, wrong) = (Host { name: &name, ..stranger }, Host { name: &guess, ..stranger });
+    let mut controller = host.connect().await.unwrap();
+    assert_eq!(controller.io.read().await, Ok(0));
+    assert_eq!(server.sessions(NQN)[0].initiator, public, "the status does not show the secret");
+    assert_eq!(wrong.connect().await.err(), Some(INVALID_HOST));
+    assert_eq!(wrong.queue(controller.id, 2).await.err(), Some(INVALID_HOST));
+    assert_eq!(Host { name: &public, ..stranger }.queue(controller.id, 2).await.err(), Some(INVALID_PARAMETERS));
+    attach(&device, "csi-b");
+    server.close_revoked(NQN).await;
+    assert_eq!(controller.io.read().await, Err(Failure::Closed));
+    assert_eq!(host.connect().await.err(), Some(INVALID_HOST));
 }
 
 #[tokio::test]
@@ -119,7 +138,7 @@ async fn a_write_on_an_abandoned_path_cannot_overwrite_a_newer_one() {
     old.io.start_write(1).await;
     device.wait_for_writes(1).await;
     new.io.start_write(2).await;
-    assert_eq!(old.admin.receive().await, Err(Failure::Closed));
+    assert_eq!(old.io.receive().await, Err(Failure::Closed));
     for _ in 0..2 {
         new.admin.call(0x18, &[], &[]).await.unwrap();
     }
@@ -129,7 +148,88 @@ async fn a_write_on_an_abandoned_path_cannot_overwrite_a_newer_one() {
     old.io.start_write(1).await;
     assert_eq!(old.io.receive().await, Err(Failure::Closed));
     assert_eq!((other.io.read().await, new.admin.log(0x0c).await[32]), (Ok(2), 1));
-    assert!(host.queue(new.id, 1).await.is_err(), "nor can a queue be replaced within its controller");
+    assert!(timeout(QUIET, host.queue(new.id, 1)).await.is_err(), "nor can an open queue be replaced");
+}
+
+#[tokio::test]
+async fn a_superseded_controller_can_still_be_reset_and_then_closes() {
+    let (_server, host, _) = serve(|_| {}).await;
+    let (mut old, mut new) = (host.connect().await.unwrap(), host.connect().await.unwrap());
+    new.io.start_write(2).await;
+    assert_eq!(old.io.receive().await, Err(Failure::Closed));
+    assert!(old.admin.call(0x7f, &[(11, 0x14), (12, 0)], &[]).await.is_ok());
+    assert_eq!(host.queue(old.id, 2).await.err(), Some(INVALID_PARAMETERS));
+    assert_eq!(old.admin.receive().await, Err(Failure::Closed));
+}
+
+#[tokio::test]
+async fn a_queue_id_can_be_used_again_once_its_writes_have_drained() {
+    let (_server, host, device) = serve(|_| {}).await;
+    let mut controller = host.connect().await.unwrap();
+    device.hold();
+    controller.io.start_write(1).await;
+    device.wait_for_writes(1).await;
+    drop(controller.io);
+    let mut again = std::pin::pin!(host.queue(controller.id, 1));
+    assert!(timeout(QUIET, &mut again).await.is_err());
+    device.release();
+    assert_eq!(again.await.unwrap().1.read().await, Ok(1));
+}
+
+#[tokio::test]
+async fn discovery_lists_the_portals_of_both_targets() {
+    let (server, host, _) = serve(|_| {}).await;
+    server.add_nvme_peers(&["0.0.0.0:4421".parse().unwrap()]);
+    let log = Host { subsystem: DISCOVERY, ..host }.admin().await.unwrap().1.log(0x70).await;
+    let field = |at: usize| String::from_utf8_lossy(&log[at..at + 32]).trim().to_owned();
+    let portals = [1024, 2048].map(|entry| format!("{}:{}", field(entry + 512), field(entry + 32)));
+    assert_eq!((log[8], portals), (2, [host.address.to_string(), String::from("127.0.0.1:4421")]));
+}
+
+#[tokio::test]
+async fn a_host_that_was_absent_during_a_revert_sees_the_volume_under_another_id() {
+    let (server, host, device) = serve(|_| {}).await;
+    let root = tempfile::tempdir().unwrap();
+    server.record_hosts(root.path().to_owned());
+    let (records, volume) = (HostRecords::new(root.path(), "one"), VolumeId::from_bytes(device.geometry().naa));
+    drop(host.connect().await.unwrap());
+    let mut reconnected = host.connect().await.unwrap();
+    assert_eq!(reconnected.io.read().await, Ok(0));
+    drop(reconnected);
+    eventually(|| server.sessions(NQN).is_empty()).await;
+    records.outdate().unwrap();
+
+    let mut late = host.connect().await.unwrap();
+    late.io.start_write(1).await;
+    assert_eq!(late.io.receive().await, Err(Failure::Status(0x400b)));
+    assert_eq!(late.admin.call(6, &[(8, 4096), (10, 2)], &[]).await.unwrap().data[..8], [2, 0, 0, 0, 0, 0, 0, 0]);
+    assert_eq!(late.admin.log(0x0c).await[48], 2);
+    assert_eq!(late.io.call(2, &[(1, 2), (8, 512)], &[]).await.unwrap().data[0], 0);
+    let mut other = Host { name: "nqn.other", ..host }.connect().await.unwrap();
+    assert_eq!(other.io.read().await, Ok(0));
+
+    for mut controller in [late, other] {
+        controller.admin.call(0x7f, &[(11, 0x14), (12, 1 | 1 << 14)], &[]).await.unwrap();
+    }
+    eventually(|| records.hosts(volume).unwrap().is_empty()).await;
+    assert_eq!(host.connect().await.unwrap().io.read().await, Ok(0), "a shutdown has ended the old attachment");
+}
+
+#[tokio::test]
+async fn the_health_log_shows_a_full_pool_and_lost_blocks() {
+    let (_server, host, device) = serve(|_| {}).await;
+    let mut controller = host.connect().await.unwrap();
+    let mut write_and_look = async |error: Option<DeviceError>| {
+        error.into_iter().for_each(|error| device.fail(error));
+        controller.io.start_write(1).await;
+        _ = controller.io.receive().await;
+        let log = controller.admin.log(2).await;
+        assert!(log[1..3] != [0, 0]);
+        (log[0], log[3], log[160])
+    };
+    assert_eq!(write_and_look(Some(DeviceError::NoSpace)).await, (1, 0, 0));
+    assert_eq!(write_and_look(None).await, (0, 100, 0));
+    assert_eq!(write_and_look(Some(DeviceError::Corrupt { lba512: 0 })).await, (4, 100, 1));
 }
 
 #[tokio::test]
@@ -137,7 +237,7 @@ async fn a_late_write_on_an_abandoned_spare_does_not_land() {
     let (_server, host, device) = serve(|_| {}).await;
     let (mut primary, mut spare) = (host.connect().await.unwrap(), host.connect().await.unwrap());
     spare.io.start_write(1).await;
-    assert_eq!(primary.admin.receive().await, Err(Failure::Closed));
+    assert_eq!(primary.io.receive().await, Err(Failure::Closed));
     spare.admin.send(0x18, &[], &[]).await;
     assert!(timeout(QUIET, device.wait_for_writes(1)).await.is_err());
     drop(spare.admin);

@@ -13,9 +13,13 @@ use crate::cli::VolumeImportArgs;
 use crate::commands::StopSignals;
 use crate::commands::access::Access;
 
-pub(in crate::commands) async fn import(args: VolumeImportArgs) -> anyhow::Result<()> {
+pub(super) async fn run(args: VolumeImportArgs) -> anyhow::Result<()> {
     let failed = |error: &dyn std::fmt::Display| format!("cannot import {}: {error}", args.file.display());
-    let image = Image::open(&args.file, args.raw).map_err(|error| anyhow!(failed(&error)))?;
+    let image = match args.size {
+        Some(ByteSize(len)) => Image::open_stream(&args.file, len, args.raw),
+        None => Image::open(&args.file, args.raw),
+    };
+    let image = image.map_err(|error| anyhow!(failed(&error)))?;
     let (len, size, name) = (image.byte_len(), image.volume_size(), &args.name);
     let volume = LocalVolume::lock(DataDir::new(&args.dir.data_dir)?, name.clone()).await?;
     let mut signals = StopSignals::new()?;

@@ -21,10 +21,9 @@ use ballast_local::backups;
 use ballast_local::datadir::DataDir;
 use ballast_local::protocol::RevertSource;
 
-pub(super) use self::import::import;
 pub(super) use self::revert::{revert, rewind};
 use crate::cli::backup::{BackupArgs, BackupCommand, LocalDeleteArgs};
-use crate::cli::{DataDirArg, VolumeExportArgs};
+use crate::cli::{DataDirArg, VolumeExportArgs, VolumeImportArgs};
 use crate::output::command;
 
 /// Transfers and checksums run on these. More would only add to the memory use.
@@ -58,9 +57,17 @@ pub(super) fn run_within(dir: DataDirArg, work: impl Future<Output = anyhow::Res
 }
 
 pub(super) fn export(args: VolumeExportArgs) -> anyhow::Result<()> {
+    run_on_pipe(export::run(args))
+}
+
+pub(super) fn import(args: VolumeImportArgs) -> anyhow::Result<()> {
+    run_on_pipe(import::run(args))
+}
+
+fn run_on_pipe(work: impl Future<Output = anyhow::Result<()>>) -> anyhow::Result<()> {
     let runtime = runtime()?;
-    let result = runtime.block_on(export::run(args));
-    // After a signal, a write may still be waiting for the pipe's reader.
+    let result = runtime.block_on(work);
+    // After a signal, a thread may still be waiting for the other end of the pipe.
     runtime.shutdown_background();
     result
 }

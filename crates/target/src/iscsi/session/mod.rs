@@ -134,6 +134,8 @@ pub struct Session {
     out: VecDeque<OutPdu>,
     events: VecDeque<Event>,
     closing: bool,
+    /// Whether it closes because of a logout, and not because of a cold reset.
+    has_logged_out: bool,
     fenced: bool,
     /// When the PDUs being handled were read from the socket.
     now: Instant,
@@ -165,6 +167,7 @@ impl Session {
             out: VecDeque::new(),
             events: VecDeque::new(),
             closing: false,
+            has_logged_out: false,
             fenced: false,
             now: Instant::now(),
         }
@@ -297,6 +300,10 @@ impl Session {
     /// Whether the session has ended normally. The caller sends the queued PDUs, then closes.
     pub fn is_closing(&self) -> bool {
         self.closing
+    }
+
+    pub(crate) fn has_logged_out(&self) -> bool {
+        self.has_logged_out
     }
 
     /// Whether another target has taken over the device. The caller must drop the session; the

@@ -208,6 +208,7 @@ impl Session {
                     let logout = LogoutResponse { response, itt, numbers, time2wait, time2retain };
                     self.send(OutPdu::bare(logout.encode()));
                     self.closing |= response == 0;
+                    self.has_logged_out |= response == 0;
                 }
             }
         }

@@ -4,6 +4,7 @@ use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::pin::pin;
 
+use ballast_api::VolumeId;
 use ballast_client::BlockDevice;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep_until};
@@ -15,7 +16,9 @@ use super::login::Reauthentication;
 use super::subsystem::Subsystem;
 use crate::nvme::admin::{Admin, Subject};
 use crate::nvme::auth::is_authentication;
+use crate::nvme::health::Health;
 use crate::nvme::identify::Namespace;
+use crate::server::hosts::Visit;
 use crate::server::reason::EndReason;
 use crate::server::registry::{Control, SessionInfo};
 
@@ -25,6 +28,7 @@ pub(super) async fn run<D: BlockDevice>(
     fabric: &Fabric<D>,
     mut link: Link,
     controller: &Controller<D>,
+    visit: Option<&Visit>,
     keep_alive_ms: u32,
 ) -> Result<Infallible, EndReason> {
     let (names, local) = (&controller.names, link.local);
@@ -38,7 +42,7 @@ pub(super) async fn run<D: BlockDevice>(
     };
     let mut changes = fabric.changes();
     let mut admin = Admin::new(controller.id, names.subsystem.clone(), keep_alive_ms, &subject()?);
-    let mut activation = pin!(activate(fabric, controller, info));
+    let mut activation = pin!(activate(fabric, controller, visit, info));
     let mut control: Option<mpsc::UnboundedReceiver<Control>> = None;
     let mut reauthentication = Reauthentication::default();
     // A controller cannot ping its host, so probes wait for the next Keep Alive.
@@ -75,6 +79,7 @@ pub(super) async fn run<D: BlockDevice>(
             () = sleep_until(last_command + admin.keep_alive_timeout()) => return Err(EndReason::KeepAliveTimeout),
         }
         controller.advance(admin.phase());
+        controller.set_shut_down(admin.is_shut_down());
         if names.is_discovery() {
             // Its commands take time in proportion to the number of volumes.
             tokio::task::yield_now().await;
@@ -92,27 +97,28 @@ fn subject<D: BlockDevice>(
 ) -> Result<Subject, EndReason> {
     let names = &controller.names;
     if names.is_discovery() {
-        let address = fabric.shared.config.advertised.unwrap_or(local).ip().to_canonical();
-        return Ok(Subject::Discovery(fabric.discover(&names.host), SocketAddr::new(address, local.port())));
+        return Ok(Subject::Discovery(fabric.discover(names), fabric.portals_from(local)));
     }
-    let (uuid, state) = match controller.target() {
-        Some(target) => (target.unit.geometry.naa, target.unit.state()),
+    let (uuid, state, health) = match controller.target() {
+        Some(target) => (target.unit.geometry.naa, target.unit.state(), target.health.get()),
         None => {
             let subsystem = still_granted(fabric.subsystem(&names.subsystem), controller)?;
-            (subsystem.uuid, subsystem.state)
+            (subsystem.uuid, subsystem.state, Health::default())
         }
     };
-    Ok(Subject::Volume(Namespace { uuid, state, ana: controller.ana() }))
+    Ok(Subject::Volume(Namespace { id: controller.namespace(), uuid, state, ana: controller.ana(), health }))
 }
 
 fn still_granted<D>(subsystem: Option<Subsystem>, controller: &Controller<D>) -> Result<Subsystem, EndReason> {
-    subsystem.filter(|found| found.grant(&controller.names.host).as_ref() == Some(&controller.grant)).ok_or(REVOKED)
+    let stays = |found: &Subsystem| found.grant(&controller.names).is_some_and(|now| controller.grant.outlasts(&now));
+    subsystem.filter(stays).ok_or(REVOKED)
 }
 
 /// Waits until this process serves the volume, and registers the controller with its target.
 async fn activate<D: BlockDevice>(
     fabric: &Fabric<D>,
     controller: &Controller<D>,
+    visit: Option<&Visit>,
     info: SessionInfo,
 ) -> Result<mpsc::UnboundedReceiver<Control>, EndReason> {
     let mut changes = fabric.changes();
@@ -128,6 +134,12 @@ async fn activate<D: BlockDevice>(
     still_granted(Subsystem::of(&target), controller)?;
     let registered = fabric.shared.register(&target, info, controller.grant.user.as_deref());
     let (registration, control) = registered.map_err(EndReason::Login)?;
+    // This follows the registration, which keeps a revert from starting.
+    if let Some(visit) = visit
+        && (!visit.is_for(VolumeId::from_bytes(target.unit.geometry.naa)) || visit.is_outdated().await?)
+    {
+        return Err(EndReason::ClosedByTarget("the volume was rolled back or replaced"));
+    }
     fabric.controllers.activate(controller, registration);
     Ok(control)
 }

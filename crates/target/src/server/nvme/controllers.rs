@@ -3,21 +3,38 @@
 //! A host that gives up on a path retries its writes on another at once, and the first attempts may still arrive
 //! later. So only one controller of each host, its *primary*, writes to a subsystem. ANA reports the others as
 //! non-optimized, which a host uses only after it has lost the primary. The first write through one of them
-//! therefore closes the host's other controllers, and waits for their device calls. That write may itself be a late
+//! therefore stops the host's other controllers, and waits for their device calls. That write may itself be a late
 //! one, so it also waits for a round trip on its own admin queue.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
+use std::time::Duration;
 
 use tokio::sync::{Notify, OnceCell, SetOnce, watch};
 
 use super::subsystem::Grant;
+use crate::hosts::rules::FIRST_NAMESPACE;
 use crate::nvme::admin::Phase;
 use crate::nvme::connect::Names;
 use crate::nvme::identify::AnaState;
 use crate::nvme::limits::MAX_CONTROLLER_ID;
 use crate::server::registry::{Registration, Target};
+
+/// How long a superseded controller keeps its admin queue.
+const LINGER: Duration = Duration::from_secs(5);
+
+/// An I/O queue's claim to its id.
+pub(super) struct QueueSlot {
+    queues: watch::Sender<u32>,
+    bit: u32,
+}
+
+impl Drop for QueueSlot {
+    fn drop(&mut self) {
+        self.queues.send_modify(|open| *open &= !self.bit);
+    }
+}
 
 /// The state that a controller's queues share. Each holds it until its last device call has returned.
 pub(super) struct Controller<D> {
@@ -30,8 +47,13 @@ pub(super) struct Controller<D> {
     registration: SetOnce<Registration<D>>,
     phase: watch::Sender<Phase>,
     reason: OnceLock<&'static str>,
-    /// A bit for each I/O queue that has ever connected.
-    queues: AtomicU32,
+    superseded: Notify,
+    /// The id under which the host sees the volume. It is set before the response to the first command.
+    namespace: OnceLock<u32>,
+    /// A bit for each I/O queue, from its login until its last device call has returned.
+    queues: watch::Sender<u32>,
+    has_had_queues: AtomicBool,
+    is_shut_down: AtomicBool,
     admin_commands: watch::Sender<u64>,
     is_listening: AtomicBool,
     is_primary: AtomicBool,
@@ -69,12 +91,33 @@ impl<D> Controller<D> {
     }
 
     fn has_queues(&self) -> bool {
-        self.queues.load(Ordering::SeqCst) != 0
+        self.has_had_queues.load(Ordering::SeqCst)
     }
 
-    /// Fails if the queue has connected before. Its old connection could still carry writes.
-    pub(super) fn add_queue(&self, id: u16) -> bool {
-        self.queues.fetch_or(1 << id, Ordering::SeqCst) & (1 << id) == 0
+    /// Waits until no other connection has this queue id, because that could still carry writes.
+    pub(super) async fn add_queue(&self, id: u16) -> QueueSlot {
+        let (bit, mut queues) = (1 << id, self.queues.subscribe());
+        self.has_had_queues.store(true, Ordering::SeqCst);
+        while !self.queues.send_if_modified(|open| std::mem::replace(open, *open | bit) & bit == 0) {
+            _ = queues.wait_for(|open| open & bit == 0).await;
+        }
+        QueueSlot { queues: self.queues.clone(), bit }
+    }
+
+    pub(super) fn namespace(&self) -> u32 {
+        self.namespace.get().copied().unwrap_or(FIRST_NAMESPACE)
+    }
+
+    pub(super) fn set_namespace(&self, id: u32) {
+        assert!(self.namespace.set(id).is_ok(), "a controller's namespace id never changes");
+    }
+
+    pub(super) fn is_shut_down(&self) -> bool {
+        self.is_shut_down.load(Ordering::SeqCst)
+    }
+
+    pub(super) fn set_shut_down(&self, is_shut_down: bool) {
+        self.is_shut_down.store(is_shut_down, Ordering::SeqCst);
     }
 
     pub(super) fn count_admin_command(&self) {
@@ -97,6 +140,26 @@ impl<D> Controller<D> {
     pub(super) fn close(&self, reason: &'static str) {
         _ = self.reason.set(reason);
         self.advance(Phase::Closed);
+    }
+
+    /// Closes the I/O queues now, and the admin queue a little later. The host may be about to reset or shut down this
+    /// controller, and Linux then waits a minute for a response instead of noticing a closed connection.
+    fn supersede(&self) {
+        _ = self.reason.set("its host writes through another controller");
+        self.advance(Phase::Stopped);
+        self.superseded.notify_one();
+    }
+
+    /// Returns when the admin queue must close.
+    pub(super) async fn closed(&self) {
+        let lingered = async {
+            self.superseded.notified().await;
+            tokio::time::sleep(LINGER).await;
+        };
+        tokio::select! {
+            () = self.reaches(Phase::Closed) => {}
+            () = lingered => {}
+        }
     }
 
     pub(super) fn reason(&self) -> &'static str {
@@ -145,7 +208,11 @@ impl<D> Controllers<D> {
             registration: SetOnce::new(),
             phase: watch::Sender::new(Phase::New),
             reason: OnceLock::new(),
-            queues: AtomicU32::new(0),
+            superseded: Notify::new(),
+            namespace: OnceLock::new(),
+            queues: watch::Sender::new(0),
+            has_had_queues: AtomicBool::new(false),
+            is_shut_down: AtomicBool::new(false),
             admin_commands: watch::Sender::new(0),
             is_listening: AtomicBool::new(false),
             is_primary: AtomicBool::new(false),
@@ -173,10 +240,10 @@ impl<D> Controllers<D> {
     pub(super) async fn promote(&self, controller: &Controller<D>) {
         let promote = async || {
             let before = *controller.admin_commands.borrow();
-            let Some(closed) = self.close_siblings(controller) else { return std::future::pending().await };
-            for mut phase in closed {
-                // The sender is dropped with its controller.
-                while phase.changed().await.is_ok() {}
+            let Some(stopped) = self.stop_siblings(controller) else { return std::future::pending().await };
+            for mut queues in stopped {
+                // A queue that joins later finds its controller stopped, and starts no command.
+                _ = queues.wait_for(|open| *open == 0).await;
             }
             // One command may have been delayed with the write. The ANA change prompts two more at once.
             _ = controller.admin_commands.subscribe().wait_for(|count| *count >= before + 2).await;
@@ -184,7 +251,7 @@ impl<D> Controllers<D> {
         controller.may_write.get_or_init(promote).await;
     }
 
-    fn close_siblings(&self, controller: &Controller<D>) -> Option<Vec<watch::Receiver<Phase>>> {
+    fn stop_siblings(&self, controller: &Controller<D>) -> Option<Vec<watch::Receiver<u32>>> {
         let table = self.lock();
         if !controller.is_enabled() {
             return None;
@@ -192,10 +259,10 @@ impl<D> Controllers<D> {
         let mut others = siblings(&table, controller);
         // One that is still connecting has carried no write.
         others.retain(|other| other.has_queues() || other.is_primary());
-        others.iter().for_each(|other| other.close("its host writes through another controller"));
+        others.iter().for_each(|other| other.supersede());
         controller.is_primary.store(true, Ordering::SeqCst);
         controller.changed.notify_one();
-        Some(others.iter().map(|other| other.phase.subscribe()).collect())
+        Some(others.iter().map(|other| other.queues.subscribe()).collect())
     }
 
     pub(super) fn enabled(&self, nqn: &str) -> Vec<Arc<Controller<D>>> {

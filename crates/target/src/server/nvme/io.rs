@@ -16,7 +16,7 @@ use super::controllers::Controller;
 use super::fabric::Fabric;
 use super::link::Link;
 use super::login::Reauthentication;
-use crate::latency::Trace;
+use crate::latency::{Kind, Trace};
 use crate::nvme::admin::Phase;
 use crate::nvme::auth::is_authentication;
 use crate::nvme::command::{Completion, Status};
@@ -50,6 +50,9 @@ async fn execute<D: BlockDevice>(job: Job<'_, D>, started: Instant) -> Finished 
     };
     if outcome.as_ref().is_ok_and(|completion| completion.status == Status::NOT_READY) {
         target.is_unavailable.store(true, Ordering::Relaxed);
+    }
+    if let Ok(completion) = &outcome {
+        target.health.count(kind == Kind::Write, completion.status);
     }
     (request.ticket, outcome, Trace { kind, read: request.received, started, exchange })
 }
@@ -167,8 +170,10 @@ impl<'a, D: BlockDevice> Engine<'a, D> {
                 }
                 self.activation = None;
             }
-            let parse =
-                |target: &'a Target<D>| Ok((target, Operation::parse(&next.command, &next.data, target.unit.state())?));
+            let namespace = self.controller.namespace();
+            let parse = |target: &'a Target<D>| {
+                Ok((target, Operation::parse(&next.command, &next.data, namespace, target.unit.state())?))
+            };
             let parsed = self.controller.target().ok_or(Status::INACCESSIBLE).and_then(parse);
             if let Ok((target, operation)) = &parsed
                 && self.poll_admit(cx, target, operation).is_pending()

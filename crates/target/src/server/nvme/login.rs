@@ -4,23 +4,33 @@
 
 use std::sync::Arc;
 
+use ballast_api::VolumeId;
 use ballast_client::BlockDevice;
 
-use super::controllers::Controller;
+use super::controllers::{Controller, QueueSlot};
 use super::fabric::Fabric;
 use super::link::Link;
+use crate::hosts::rules::{Attachment, FIRST_NAMESPACE, Route};
 use crate::nvme::admin::Phase;
 use crate::nvme::auth::{Keys, Transaction};
 use crate::nvme::command::{Completion, Status};
 use crate::nvme::connect::{Connect, Names, Parameter};
 use crate::nvme::queue::{Queue, Request};
+use crate::server::hosts::Visit;
 use crate::server::reason::EndReason;
+
+/// What a queue is to its controller.
+pub(super) enum Role {
+    /// The visit is `None` for discovery, or if the process records no hosts.
+    Admin(Option<Visit>),
+    Io(QueueSlot),
+}
 
 /// The last response of a successful login stays queued, until the caller is ready for commands.
 pub(super) async fn run<D: BlockDevice>(
     fabric: &Fabric<D>,
     link: &mut Link,
-) -> Result<(Connect, Arc<Controller<D>>), EndReason> {
+) -> Result<(Connect, Arc<Controller<D>>, Role), EndReason> {
     let request = link.next_request().await?;
     let (connect, controller) = match accept(fabric, &request).await {
         Ok(accepted) => accepted,
@@ -46,10 +56,36 @@ pub(super) async fn run<D: BlockDevice>(
             return Err(refuse(link, "authentication failed").await);
         }
     }
-    if connect.queue > 0 && !controller.add_queue(connect.queue) {
-        return Err(EndReason::ClosedByTarget("the I/O queue has connected before"));
-    }
-    Ok((connect, controller))
+    let role = if connect.queue > 0 {
+        tokio::select! {
+            slot = controller.add_queue(connect.queue) => Role::Io(slot),
+            () = controller.reaches(Phase::Stopped) => return Err(EndReason::ClosedByTarget(controller.reason())),
+        }
+    } else {
+        Role::Admin(record(fabric, link, &controller).await?)
+    };
+    Ok((connect, controller, role))
+}
+
+/// Records a new controller of a volume, which gives it its namespace id.
+async fn record<D: BlockDevice>(
+    fabric: &Fabric<D>,
+    link: &Link,
+    controller: &Controller<D>,
+) -> Result<Option<Visit>, EndReason> {
+    let Names { host, subsystem: nqn, .. } = &controller.names;
+    let Some(hosts) = fabric.shared.hosts.get().filter(|_| !controller.names.is_discovery()) else { return Ok(None) };
+    let subsystem = fabric.subsystem(nqn).ok_or(EndReason::ClosedByTarget("the volume was removed"))?;
+    let attachment = Attachment {
+        host: host.clone(),
+        address: link.peer.ip().to_canonical(),
+        volume: VolumeId::from_bytes(subsystem.uuid),
+        route: Route::Nvme { portal: link.local, namespace: FIRST_NAMESPACE },
+    };
+    let admitted = hosts.admit(nqn, attachment).await;
+    let visit = admitted.inspect_err(|refusal| tracing::warn!(host, nqn, "Connect refused: {refusal}"))?;
+    controller.set_namespace(visit.namespace().unwrap_or(FIRST_NAMESPACE));
+    Ok(Some(visit))
 }
 
 /// Lets the host close the connection, within the login timeout. Linux discards a response if the connection

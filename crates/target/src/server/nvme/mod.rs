@@ -21,6 +21,7 @@ use tokio::sync::watch;
 
 pub(super) use self::fabric::Fabric;
 use self::link::Link;
+use self::login::Role;
 pub(crate) use self::subsystem::Subsystem;
 use super::reason::EndReason;
 use crate::nvme::admin::Phase;
@@ -39,7 +40,7 @@ pub(super) async fn serve<D: BlockDevice>(
         login = slot.guard(login::run(&fabric, &mut link)) => login.unwrap_or_else(|expired| Err(expired.into())),
         () = super::stopped(&mut stop) => return,
     };
-    let (connect, controller) = match login {
+    let (connect, controller, role) = match login {
         Ok(login) => login,
         Err(reason) => return tracing::debug!(%peer, %reason, "connection ended before login was complete"),
     };
@@ -49,21 +50,30 @@ pub(super) async fn serve<D: BlockDevice>(
     } else {
         slot.set_trusted();
     }
-    let Names { host, subsystem } = &connect.names;
-    if connect.queue > 0 {
-        match io::run(&fabric, link, &controller).await {
-            EndReason::ClosedByInitiator | EndReason::ClosedByTarget(_) => {}
-            reason => tracing::info!(%peer, host, subsystem, queue = connect.queue, %reason, "I/O queue ended"),
+    let Names { host, subsystem, .. } = &connect.names;
+    let visit = match role {
+        Role::Admin(visit) => visit,
+        Role::Io(queue) => {
+            match io::run(&fabric, link, &controller).await {
+                EndReason::ClosedByInitiator | EndReason::ClosedByTarget(_) => {}
+                reason => tracing::info!(%peer, host, subsystem, queue = connect.queue, %reason, "I/O queue ended"),
+            }
+            return drop(queue);
         }
-        return;
-    }
+    };
     tracing::info!(%peer, host, subsystem, id = controller.id, "controller connected");
     let reason = tokio::select! {
-        Err(reason) = admin::run(&fabric, link, &controller, connect.keep_alive_ms) => reason,
-        () = controller.reaches(Phase::Closed) => EndReason::ClosedByTarget(controller.reason()),
+        Err(reason) = admin::run(&fabric, link, &controller, visit.as_ref(), connect.keep_alive_ms) => reason,
+        () = controller.closed() => EndReason::ClosedByTarget(controller.reason()),
         expired = slot.expired() => expired.into(),
         () = super::stopped(&mut stop) => EndReason::ClosedByTarget("the target is shutting down"),
     };
     controller.advance(Phase::Closed);
     tracing::info!(%peer, host, subsystem, id = controller.id, %reason, "controller ended");
+    let visit = visit.filter(|_| controller.is_shut_down());
+    // The session ends first, so that a command that follows the disconnect does not wait for the disk.
+    drop(controller);
+    if let Some(visit) = visit {
+        visit.log_out().await;
+    }
 }

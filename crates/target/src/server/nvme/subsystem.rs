@@ -2,11 +2,13 @@
 
 use std::sync::Arc;
 
-use ballast_api::nvme::{HOST_PREFIX, Key};
+use ballast_api::nvme::{HOST_PREFIX, Key, host_proof};
 use ballast_client::{Attachments, BlockDevice};
+use subtle::ConstantTimeEq as _;
 
 use crate::iscsi::login::ChapAccount;
 use crate::nvme::auth::Keys;
+use crate::nvme::connect::Names;
 use crate::scsi::UnitState;
 use crate::server::access::TargetAccess;
 use crate::server::registry::Target;
@@ -31,6 +33,12 @@ pub(super) struct Grant {
 }
 
 impl Grant {
+    /// Whether a controller that connected on these terms may stay. As with iSCSI, a new CHAP password applies only to
+    /// new connections. A new secret of an attachment revokes the old one.
+    pub(super) fn outlasts(&self, now: &Self) -> bool {
+        self == now || (self.user.is_none() && now.user.is_none() && self.keys.is_some())
+    }
+
     /// `None` if a secret is a malformed key, which must not turn authentication off.
     pub(super) fn for_account(account: Option<&ChapAccount>) -> Option<Self> {
         let Some(account) = account else { return Some(Self::default()) };
@@ -54,14 +62,36 @@ impl Subsystem {
     }
 
     /// `None` if the host may not connect.
-    pub(super) fn grant(&self, host: &str) -> Option<Grant> {
+    pub(super) fn grant(&self, names: &Names) -> Option<Grant> {
+        let host = &names.host;
         if !self.access.admits(host) {
             return None;
         }
         let Some(attachments) = &self.attachments else { return Grant::for_account(self.access.chap.as_deref()) };
         let claimed = host.strip_prefix(HOST_PREFIX)?;
         let (user, secret) = attachments.credentials().find(|(user, _)| user == claimed)?;
+        if let Some(proof) = &names.proof {
+            let is_right = proof.as_bytes().ct_eq(host_proof(secret.as_bytes()).as_bytes());
+            return bool::from(is_right).then_some(Grant { user: Some(user), keys: None });
+        }
         let keys = Keys { host: Key::of_secret(secret.as_bytes()).ok()?, controller: None };
         Some(Grant { user: Some(user), keys: Some(keys) })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_controller_outlasts_a_new_password_but_not_a_new_attachment() {
+        let grant = |user: Option<&str>, secret: &[u8]| Grant {
+            user: user.map(str::to_owned),
+            keys: Some(Keys { host: Key::of_secret(secret).unwrap(), controller: None }),
+        };
+        assert!(grant(None, b"old").outlasts(&grant(None, b"new")));
+        assert!(!grant(Some("node"), b"old").outlasts(&grant(Some("node"), b"new")));
+        assert!(!grant(None, b"old").outlasts(&grant(Some("node"), b"old")));
+        assert!(!Grant::default().outlasts(&grant(None, b"new")));
     }
 }

@@ -1,0 +1,95 @@
+//! The pools of `--disk`. Each is reached through a symbolic link in the data directory.
+//!
+//! ```text
+//! a block device   pools/pool-N/disk-0.img -> DEVICE
+//! a directory      pools/pool-N -> DIRECTORY/ballast-pool
+//! ```
+//! While a disk is missing or not mounted, its link dangles. The pool then fails, and is not created again.
+
+use std::fs;
+use std::io;
+use std::os::unix::fs::{DirBuilderExt as _, FileTypeExt as _, MetadataExt as _, symlink};
+use std::path::{Path, PathBuf};
+
+use crate::datadir::{DataDir, DataDirError, PoolDir, devices_in};
+
+const POOL_DIRECTORY: &str = "ballast-pool";
+
+/// A disk that has no pool yet.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Disk {
+    Device(PathBuf),
+    Directory(PathBuf),
+}
+
+fn failed(path: &Path) -> impl FnOnce(io::Error) -> DataDirError + '_ {
+    move |source| DataDirError::Io { action: "put a pool on", path: path.to_owned(), source }
+}
+
+/// Whether `link` is a symbolic link to `path`, under this name or another.
+fn leads_to(link: &Path, path: &Path) -> bool {
+    fs::read_link(link).is_ok_and(|target| target == path || is_same_file(link, path))
+}
+
+fn is_same_file(one: &Path, other: &Path) -> bool {
+    matches!((fs::canonicalize(one), fs::canonicalize(other)), (Ok(one), Ok(other)) if one == other)
+}
+
+/// Whether the disk at `path` belongs to this pool.
+pub(super) fn belongs_to(path: &Path, dir: &DataDir, pool: &PoolDir) -> bool {
+    leads_to(&dir.pool(&pool.name), &path.join(POOL_DIRECTORY))
+        || pool.devices.iter().any(|device| leads_to(device, path))
+}
+
+/// Those of the absolute `paths` that no pool uses, each once.
+pub(super) fn unused(paths: &[PathBuf], dir: &DataDir, pools: &[PoolDir]) -> Result<Vec<Disk>, DataDirError> {
+    let mut disks = Vec::new();
+    for (index, path) in paths.iter().enumerate() {
+        let is_repeated = paths[..index].iter().any(|earlier| is_same_file(earlier, path));
+        if !is_repeated && !pools.iter().any(|pool| belongs_to(path, dir, pool)) {
+            disks.push(Disk::at(path).map_err(failed(path))?);
+        }
+    }
+    Ok(disks)
+}
+
+/// Whether the pools are files on one file system.
+pub(super) fn share_one_disk(pools: &[PoolDir]) -> bool {
+    let file_system = |device: &PathBuf| fs::metadata(device).ok().filter(fs::Metadata::is_file).map(|file| file.dev());
+    let found: Vec<_> = pools.iter().flat_map(|pool| &pool.devices).map(file_system).collect();
+    pools.len() > 1 && found.iter().all(|one| one.is_some() && *one == found[0])
+}
+
+impl Disk {
+    fn at(path: &Path) -> io::Result<Self> {
+        let kind = fs::metadata(path)?.file_type();
+        if kind.is_block_device() {
+            Ok(Self::Device(path.to_owned()))
+        } else if !kind.is_dir() {
+            Err(io::Error::other("it is neither a block device nor a directory"))
+        } else if devices_in(&path.join(POOL_DIRECTORY)).is_ok_and(|devices| !devices.is_empty()) {
+            Err(io::Error::other("it holds a pool of another data directory"))
+        } else {
+            Ok(Self::Directory(path.to_owned()))
+        }
+    }
+}
+
+/// Makes a directory on a disk that of pool `number`. It has no devices yet.
+pub(super) fn link_directory(disk: &Path, dir: &DataDir, number: u32) -> Result<(), DataDirError> {
+    let (home, link) = (disk.join(POOL_DIRECTORY), dir.pool(&format!("pool-{number}")));
+    let linked = || {
+        fs::DirBuilder::new().recursive(true).mode(0o700).create(&home)?;
+        fs::File::open(disk)?.sync_all()?;
+        symlink(&home, &link)?;
+        link.parent().map_or(Ok(()), |pools| fs::File::open(pools)?.sync_all())
+    };
+    linked().map_err(failed(disk))
+}
+
+/// Makes a block device the first device of a pool that is being created.
+pub(super) fn link_device(device: &Path, staged: &Path) -> Result<(), DataDirError> {
+    let linked =
+        symlink(device, staged).and_then(|()| staged.parent().map_or(Ok(()), |dir| fs::File::open(dir)?.sync_all()));
+    linked.map_err(failed(device))
+}

@@ -1,0 +1,185 @@
+//! Records each login as an attachment, and applies the [rules for outdated ones](crate::hosts).
+
+use std::collections::BTreeSet;
+use std::io;
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use ballast_api::VolumeId;
+use tokio::sync::oneshot;
+use tokio::task::spawn_blocking;
+
+use crate::hosts::HostRecords;
+use crate::hosts::rules::{self, Attachment, Record, Route, Terms};
+use crate::scsi::{Command, io_bytes};
+
+/// The attachments of all volumes of a process.
+pub(super) struct Hosts {
+    root: PathBuf,
+    /// The records of this process's open sessions and controllers.
+    connected: Mutex<BTreeSet<u64>>,
+}
+
+/// Why a login was not recorded, and must fail.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum Refusal {
+    #[error(
+        "the volume was reverted or replaced since this session began; log in afresh, or run `ballast volume readmit`"
+    )]
+    Outdated,
+    #[error("the records of the volume's hosts cannot be read: {0}")]
+    Unreadable(#[from] io::Error),
+}
+
+/// A recorded login. Unless it ends with [`Self::log_out`], its host counts as absent afterwards.
+pub(super) struct Visit {
+    hosts: Arc<Hosts>,
+    records: HostRecords,
+    id: u64,
+    attachment: Attachment,
+    is_doubted: bool,
+}
+
+/// What the first commands of an iSCSI session show.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Arrival {
+    /// It read the capacity first, as every new attachment must.
+    New,
+    /// It began with I/O, so it knows the disk from an earlier session.
+    Reconnect,
+}
+
+/// Finds out a session's [`Arrival`], and bars the reconnect of an outdated attachment from the volume's blocks.
+#[derive(Default)]
+pub(super) struct ArrivalCheck {
+    /// `None` once the arrival is known.
+    report: Option<oneshot::Sender<Arrival>>,
+    is_doubted: bool,
+}
+
+impl ArrivalCheck {
+    #[inline]
+    pub(super) fn allows(&mut self, command: &Command) -> bool {
+        if self.report.is_none() && !self.is_doubted {
+            return true;
+        }
+        let is_io = io_bytes(command, &[]).is_some();
+        let is_new = matches!(command, Command::ReadCapacity10 | Command::ReadCapacity16 { .. });
+        if let Some(report) = self.report.take_if(|_| is_io || is_new) {
+            _ = report.send(if is_new { Arrival::New } else { Arrival::Reconnect });
+            self.is_doubted &= !is_new;
+        }
+        !(is_io && self.is_doubted)
+    }
+}
+
+impl Hosts {
+    pub(super) fn new(root: PathBuf) -> Arc<Self> {
+        Arc::new(Self { root, connected: Mutex::default() })
+    }
+
+    fn connected(&self) -> MutexGuard<'_, BTreeSet<u64>> {
+        self.connected.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Records a login to the target with this IQN or NQN. An NVMe attachment gets its namespace id here.
+    pub(super) async fn admit(self: &Arc<Self>, target: &str, attachment: Attachment) -> Result<Visit, Refusal> {
+        // Both protocols end the name with that of the volume.
+        let records = HostRecords::new(&self.root, target.rsplit(':').next().unwrap_or(target));
+        let id = getrandom::u64().map_err(io::Error::from)?;
+        self.connected().insert(id);
+        let visit = Visit { hosts: self.clone(), records, id, attachment, is_doubted: false };
+        spawn_blocking(move || visit.begin()).await.map_err(io::Error::from)?
+    }
+}
+
+impl Visit {
+    fn others(&self) -> io::Result<Vec<Record>> {
+        let mut records = self.records.list(self.attachment.volume)?;
+        records.retain(|record| record.id != self.id);
+        let connected = self.hosts.connected();
+        records.iter_mut().for_each(|record| record.is_connected = connected.contains(&record.id));
+        Ok(records)
+    }
+
+    fn begin(mut self) -> Result<Self, Refusal> {
+        let others = self.others()?;
+        match &mut self.attachment.route {
+            Route::Nvme { namespace, .. } => *namespace = rules::namespace(&others, &self.attachment.host),
+            Route::Iscsi { .. } => match rules::terms(&others, &self.attachment) {
+                Terms::Refused => return Err(Refusal::Outdated),
+                terms => self.is_doubted = terms == Terms::NewOnly,
+            },
+        }
+        let stored = self.records.add(self.id, &self.attachment, self.is_doubted).and_then(|()| {
+            rules::replaced(&others, &self.attachment).into_iter().try_for_each(|id| self.records.remove(id))
+        });
+        // On a full disk, hosts must still be able to log in and free space.
+        self.warn_of(stored);
+        Ok(self)
+    }
+
+    fn warn_of(&self, result: io::Result<()>) {
+        if let Err(error) = result {
+            tracing::warn!(host = self.attachment.host, %error, "cannot update the record of a host's attachment");
+        }
+    }
+
+    /// The namespace id of an NVMe attachment.
+    pub(super) fn namespace(&self) -> Option<u32> {
+        match self.attachment.route {
+            Route::Nvme { namespace, .. } => Some(namespace),
+            Route::Iscsi { .. } => None,
+        }
+    }
+
+    pub(super) fn is_for(&self, volume: VolumeId) -> bool {
+        self.attachment.volume == volume
+    }
+
+    /// Whether the attachment has been outdated since its login. That can happen to the path to a standby target.
+    pub(super) async fn is_outdated(&self) -> io::Result<bool> {
+        let (records, id) = (self.records.clone(), self.id);
+        spawn_blocking(move || records.is_marked(id)).await?
+    }
+
+    /// The check for an iSCSI session, and a future that records its result. That ends when the check is dropped.
+    pub(super) fn check_arrival(self) -> (ArrivalCheck, impl Future<Output = Option<Self>>) {
+        let (report, arrival) = oneshot::channel();
+        let check = ArrivalCheck { report: Some(report), is_doubted: self.is_doubted };
+        let recorded = async move {
+            let Ok(arrival) = arrival.await else { return Some(self) };
+            let record = move || {
+                self.warn_of(self.record_arrival(arrival));
+                self
+            };
+            spawn_blocking(record).await.ok()
+        };
+        (check, recorded)
+    }
+
+    fn record_arrival(&self, arrival: Arrival) -> io::Result<()> {
+        match (arrival, self.is_doubted) {
+            (Arrival::New, true) => self.records.confirm(self.id),
+            (Arrival::New, false) => Ok(()),
+            (Arrival::Reconnect, true) => {
+                tracing::warn!(host = self.attachment.host, "all I/O fails: {}", Refusal::Outdated);
+                Ok(())
+            }
+            (Arrival::Reconnect, false) => {
+                rules::predecessor(&self.others()?, &self.attachment).map_or(Ok(()), |id| self.records.remove(id))
+            }
+        }
+    }
+
+    /// Forgets the attachment, because its host has ended it.
+    pub(super) async fn log_out(self) {
+        _ = spawn_blocking(move || self.warn_of(self.records.remove(self.id))).await;
+    }
+}
+
+impl Drop for Visit {
+    fn drop(&mut self) {
+        self.hosts.connected().remove(&self.id);
+    }
+}
