@@ -4,13 +4,15 @@
 #   scripts/uml-nvme.sh             builds them from Debian's kernel source, unless they are cached
 #   scripts/uml-nvme.sh --cached    fails instead of building
 #
+# With NVME_AUTH=no, the host cannot authenticate, like that of Debian 12's own kernel.
 # In the guest, run `modprobe -a t10-pi dh_generic configfs`, and then insmod nvme-common.ko, nvme-core.ko,
 # nvme-fabrics.ko and nvme-tcp.ko, in this order. nvmet.ko and nvmet-tcp.ko are the kernel's own target.
 set -euo pipefail
 shopt -s inherit_errexit
 
 readonly CACHE=${XDG_CACHE_HOME:-$HOME/.cache}/ballast-uml-nvme
-readonly OPTIONS=(-m NVME_TCP -e NVME_MULTIPATH -e NVME_AUTH -m NVME_TARGET -m NVME_TARGET_TCP -e NVME_TARGET_AUTH)
+if [ "${NVME_AUTH:-yes}" = no ]; then readonly AUTH=-d; else readonly AUTH=-e; fi
+readonly OPTIONS=(-m NVME_TCP -e NVME_MULTIPATH "$AUTH" NVME_AUTH -m NVME_TARGET -m NVME_TARGET_TCP -e NVME_TARGET_AUTH)
 readonly MODULES=(common/nvme-common.ko host/nvme-{core,fabrics,tcp}.ko target/nvmet{,-tcp}.ko)
 # What `modules_prepare` and the modules read. The whole tree takes over a gigabyte.
 readonly SOURCES=('*Kconfig*' Makefile Kbuild arch/um arch/x86 drivers/nvme include kernel scripts security/selinux/include
@@ -20,7 +22,7 @@ die() { echo "uml-nvme: $*" >&2; exit 1; }
 
 case $* in
   '' | --cached) ;;
-  *) sed -n '2,8s/^# \{0,1\}//p' "$0" >&2; exit 2 ;;
+  *) sed -n '2,9s/^# \{0,1\}//p' "$0" >&2; exit 2 ;;
 esac
 
 # The source must be exactly that of the kernel. Built-Using has the form "linux (= 6.1.176-1)".

@@ -197,6 +197,8 @@ csi:
   restrictNodePlugin: true
   # Serve VolumeGroupSnapshots. Needs their three CRDs; see docs/operate/group-snapshots.md.
   groupSnapshots: false
+  # The TLS Secret of the sidecar that serves changed blocks. Empty runs no sidecar; see docs/operate/integrations.md.
+  snapshotMetadataSecret: ""
 
 # One pod: Ballast's controller service and the four Kubernetes CSI sidecars.
 csiController:
@@ -229,6 +231,11 @@ csiController:
       requests: {cpu: 10m, memory: 32Mi}
   snapshotter:
     image: registry.k8s.io/sig-storage/csi-snapshotter:v8.6.0
+    extraArgs: []
+    resources:
+      requests: {cpu: 10m, memory: 32Mi}
+  snapshotMetadata:
+    image: registry.k8s.io/sig-storage/csi-snapshot-metadata:v1.0.0
     extraArgs: []
     resources:
       requests: {cpu: 10m, memory: 32Mi}

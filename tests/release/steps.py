@@ -68,6 +68,8 @@ def clusters() -> Iterator[Step]:
     yield from on_clusters("scenario-{name}", "", scenarios)
     nvme = [file for file in scenarios if file.name[:2] in ("11", "21", "22", "31")]
     yield from on_clusters("nvme-scenario-{number}", " --protocol nvme", nvme)
+    fencing = [file for file in nvme if file.name.startswith("22")]
+    yield from on_clusters("nvme-secret-nqn-scenario-{number}", " --protocol nvme --without-nvme-auth", fencing)
     # These set no limit on their figures, but they check the data that they write.
     yield from on_clusters("benchmark-{name}", "", sorted(Path("benches/cluster").glob("*.sh")))
     upgrade = ("tests/k8s/scenarios/61-",)

@@ -4,10 +4,12 @@
 
 mod backup;
 mod campaign;
+mod changed_blocks;
 mod conformance;
 mod dashboard;
 mod database;
 mod file_systems;
+mod hosts;
 mod idle;
 mod io_cost;
 mod kernel_initiator;
@@ -36,6 +38,8 @@ const SUITES: &[Suite] = &[
     ("tools", tools::TESTS),
     ("volume_roundtrip", volume_roundtrip::TESTS),
     ("snapshots", snapshots::TESTS),
+    ("changed_blocks", changed_blocks::TESTS),
+    ("hosts", hosts::TESTS),
     ("undo", undo::TESTS),
     ("replication", replication::TESTS),
     ("network", network::TESTS),

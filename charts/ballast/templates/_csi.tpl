@@ -29,6 +29,10 @@ csiController:
     image: registry.k8s.io/sig-storage/csi-snapshotter:v8.6.0
     resources:
       requests: {cpu: 10m, memory: 32Mi}
+  snapshotMetadata:
+    image: registry.k8s.io/sig-storage/csi-snapshot-metadata:v1.0.0
+    resources:
+      requests: {cpu: 10m, memory: 32Mi}
 csiNode:
   kubeletDir: /var/lib/kubelet
   healthPort: 9808

@@ -100,7 +100,32 @@ spec:
           volumeMounts:
             - {name: socket, mountPath: /csi}
         {{- end }}
+        {{- if $all.csi.snapshotMetadataSecret }}
+        - name: csi-snapshot-metadata
+          image: {{ $values.snapshotMetadata.image | quote }}
+          imagePullPolicy: IfNotPresent
+          args:
+            - --csi-address=/csi/csi.sock
+            - --port=50051
+            - --tls-cert=/etc/snapshot-metadata/tls.crt
+            - --tls-key=/etc/snapshot-metadata/tls.key
+            {{- with $values.snapshotMetadata.extraArgs }}
+            {{- toYaml . | nindent 12 }}
+            {{- end }}
+          resources:
+            {{- toYaml $values.snapshotMetadata.resources | nindent 12 }}
+          terminationMessagePolicy: FallbackToLogsOnError
+          securityContext:
+            {{- include "ballast.containerSecurity" . | nindent 12 }}
+          volumeMounts:
+            - {name: socket, mountPath: /csi}
+            - {name: snapshot-metadata, mountPath: /etc/snapshot-metadata, readOnly: true}
+        {{- end }}
       volumes:
+        {{- with $all.csi.snapshotMetadataSecret }}
+        - name: snapshot-metadata
+          secret: {secretName: {{ . | quote }}}
+        {{- end }}
         - name: socket
           # cluster-autoscaler does not remove a node whose pods have an emptyDir on disk.
           emptyDir: {medium: Memory}

@@ -56,7 +56,7 @@ spec:
     - ports: [{port: 7777}]
       from:
         {{- toYaml $control | nindent 8 }}
-    - ports: [{port: 3260}, {port: 4420}]
+    - ports: [{port: 3260}, {port: 4420}, {port: 4421}]
       {{- with $values.iscsiFrom }}
       from:
         {{- toYaml . | nindent 8 }}

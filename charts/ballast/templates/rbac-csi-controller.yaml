@@ -88,4 +88,16 @@ rules:
     resources: [volumegroupsnapshotcontents/status]
     verbs: [update, patch]
   {{- end }}
+  {{- if $all.csi.snapshotMetadataSecret }}
+  # csi-snapshot-metadata checks who its callers are, and that they may read the snapshots.
+  - apiGroups: [cbt.storage.k8s.io]
+    resources: [snapshotmetadataservices]
+    verbs: [get, list]
+  - apiGroups: [authentication.k8s.io]
+    resources: [tokenreviews]
+    verbs: [create]
+  - apiGroups: [authorization.k8s.io]
+    resources: [subjectaccessreviews]
+    verbs: [create]
+  {{- end }}
 {{- end }}

@@ -161,6 +161,7 @@ rules:
   - apiGroups: [snapshot.storage.k8s.io]
     resources: [volumesnapshotclasses]
     verbs: [list]
+  # A claim also uses these to avoid the disks of other drivers.
   - apiGroups: [storage.k8s.io]
     resources: [volumeattachments]
     verbs: [list]

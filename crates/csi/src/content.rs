@@ -3,6 +3,9 @@
 use ballast_api::k8s::CStorVolume;
 use kube::ResourceExt as _;
 
+/// What precedes the data of an encrypted volume.
+pub(crate) const LUKS_HEADER_BYTES: u64 = 2 << 20;
+
 /// The CStorVolume annotation that holds a [`Content`].
 pub(crate) const ANNOTATION: &str = "openebs.io/content";
 

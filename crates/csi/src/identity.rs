@@ -36,6 +36,7 @@ impl Identity for IdentityService {
             service(service::Type::ControllerService),
             service(service::Type::VolumeAccessibilityConstraints),
             service(service::Type::GroupControllerService),
+            service(service::Type::SnapshotMetadataService),
             Type::VolumeExpansion(online),
         ];
         let capabilities = kinds.map(|kind| PluginCapability { r#type: Some(kind) }).to_vec();

@@ -11,6 +11,8 @@ use ballast_api::attachment::target_sessions_client::TargetSessionsClient;
 use ballast_api::attachment::{self, ProbeRequest, ReplaceRequest, VersionRequest};
 use ballast_api::control::pool_recovery_client::PoolRecoveryClient;
 use ballast_api::control::{self as wire, Empty, PoolReport, VolumeRef, snapshot_request};
+use ballast_api::snapshot::snapshot_reader_client::SnapshotReaderClient;
+use ballast_api::snapshot::{ChangesReply, ChangesRequest};
 use tonic::transport::Channel;
 use tonic::{Code, Response, Status};
 
@@ -81,6 +83,7 @@ calls! {
     salvage(wire::SalvageRequest): Pool, PoolRecoveryClient::new, salvage, CHANGE;
     snapshot_at(wire::SnapshotAtRequest): Pool, pool, snapshot_at, CHANGE;
     snapshot_usage(VolumeRef) -> wire::SnapshotUsageReply: Pool, pool, snapshot_usage, CHANGE;
+    snapshot_changes(ChangesRequest) -> ChangesReply: Pool, SnapshotReaderClient::new, changes, CHANGE;
     set_rewind_window(wire::RewindWindowRequest): Pool, pool, set_rewind_window, CHANGE;
     freeze_history(wire::FreezeHistoryRequest): Pool, pool, freeze_history, CHANGE;
     rewind_timeline(VolumeRef) -> wire::Timeline: Pool, pool, rewind_timeline, CHANGE;

@@ -4,6 +4,7 @@ use std::collections::HashMap;
 
 use ballast_api::attachment::{ReplaceRequest, VersionRequest};
 use ballast_api::control::{PoolStatus, SnapshotAtRequest, SnapshotRequest};
+use ballast_api::snapshot::{ChangesReply, ChangesRequest};
 use ballast_rpc::control::Error;
 use ballast_rpc::group_snapshot::{self, Member};
 use ballast_rpc::internal::Client;
@@ -16,6 +17,9 @@ pub(super) trait DataPlane: Send + Sync {
     async fn change_snapshot(&self, endpoint: &str, request: SnapshotRequest) -> Result<(), Status>;
     /// OUT_OF_RANGE if the history lacks the second, and FAILED_PRECONDITION if the pool is too old.
     async fn snapshot_at(&self, endpoint: &str, request: SnapshotAtRequest) -> Result<(), Status>;
+    /// NOT_FOUND if this pool lacks a snapshot, INVALID_ARGUMENT if the base is the newer one, DATA_LOSS if the map is
+    /// damaged, and FAILED_PRECONDITION if the pool is too old.
+    async fn changes(&self, endpoint: &str, request: ChangesRequest) -> Result<ChangesReply, Status>;
     /// One attempt, which must not be repeated with the same ids. FAILED_PRECONDITION if a pool is too old.
     async fn take_group(&self, members: &[Member]) -> Result<(), Status>;
     async fn attachments_version(&self, endpoint: &str, request: VersionRequest) -> Result<u64, Status>;
@@ -54,6 +58,18 @@ impl DataPlane for Grpc {
             Code::OutOfRange => Status::out_of_range(format!("no snapshot of {time}: {}", status.message())),
             _ => status,
         })
+    }
+
+    async fn changes(&self, endpoint: &str, request: ChangesRequest) -> Result<ChangesReply, Status> {
+        let failure = |endpoint: &str, error| match error {
+            Error::Status(status) => match status.code() {
+                Code::NotFound | Code::InvalidArgument | Code::DataLoss => *status,
+                Code::Unimplemented | Code::PermissionDenied => too_old("lists of changed blocks"),
+                _ => unavailable(endpoint, status.message()),
+            },
+            error => unavailable(endpoint, error),
+        };
+        client(endpoint, failure)?.snapshot_changes(request).await
     }
 
     async fn take_group(&self, members: &[Member]) -> Result<(), Status> {

@@ -17,6 +17,7 @@ mod groups;
 mod instant;
 mod keep;
 mod list;
+mod metadata;
 mod modify;
 mod pools;
 mod publish;
@@ -38,6 +39,7 @@ use crate::identity::IdentityService;
 use crate::proto::controller_server::ControllerServer;
 use crate::proto::group_controller_server::GroupControllerServer;
 use crate::proto::identity_server::IdentityServer;
+use crate::proto::snapshot_metadata_server::SnapshotMetadataServer;
 
 /// Why the controller stopped serving.
 #[derive(Debug, thiserror::Error)]
@@ -71,9 +73,11 @@ pub async fn run_with(
 ) -> Result<(), ControllerError> {
     let cluster = Arc::new(cluster::Cluster::new(client, namespace, Arc::new(data_plane::Grpc)));
     let groups = GroupControllerServer::new(group_service::GroupService(cluster.clone()));
+    let metadata = SnapshotMetadataServer::new(metadata::MetadataService(cluster.clone()));
     let router = tonic::transport::Server::builder()
         .add_service(IdentityServer::new(IdentityService))
         .add_service(Observed::new(groups, observer.clone()))
+        .add_service(Observed::new(metadata, observer.clone()))
         .add_service(Observed::new(ControllerServer::new(service::ControllerService(cluster)), observer));
     let listener = Listener::bind(endpoint).await?;
     tracing::info!(%endpoint, namespace, "CSI controller is serving");

@@ -43,11 +43,14 @@ pub(super) enum Fault {
     NoIscsiadm,
     #[error("cannot load the kernel module nvme-tcp on this node ({0}); install it, or use protocol iscsi")]
     NoNvmeTcp(String),
+    /// Like [`Self::NoNvmeTcp`], on a node that has not needed the module yet.
+    #[error("the kernel module nvme-tcp is not installed on this node ({0}); only NVMe volumes need it")]
+    NvmeTcpNotInstalled(String),
     #[error(
-        "this node's kernel lacks NVMe authentication; use Linux 6.0 or later with CONFIG_NVME_HOST_AUTH (formerly \
-         CONFIG_NVME_AUTH), or use protocol iscsi"
+        "this node is a container, as with kind, k3d or minikube on Docker, and Linux's initiators do not work in one; \
+         use virtual or physical machines as nodes"
     )]
-    NoNvmeAuthentication,
+    InContainer,
     #[error("an NVMe volume with two targets needs native multipath; boot this node with nvme_core.multipath=Y")]
     NoNvmeMultipath,
     #[error("cannot connect to {portal} over NVMe/TCP: {source}; check the volume's target pod and the kernel log")]
@@ -112,7 +115,8 @@ impl From<Fault> for Status {
             | Fault::NoIscsid
             | Fault::NoIscsiadm
             | Fault::NoNvmeTcp(_)
-            | Fault::NoNvmeAuthentication
+            | Fault::NvmeTcpNotInstalled(_)
+            | Fault::InContainer
             | Fault::NoNvmeMultipath
             | Fault::WrongSerial { .. }
             | Fault::Held { .. }

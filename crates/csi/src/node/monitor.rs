@@ -46,16 +46,24 @@ pub(super) async fn run(client: Client, node_name: &str, runner: Arc<Runner>) ->
 /// Returns whether the check passed.
 async fn check_initiator(runner: &Runner, protocol: Frontend, reporter: &Reporter, node: &Node) -> bool {
     let Err(fault) = runner.inspect(LOCK, move |host| host.check_initiator(protocol)).await else { return true };
-    let (reason, name) = match fault {
-        Fault::NoIscsid | Fault::NoIscsiadm => ("ISCSIUnavailable", "iSCSI"),
-        Fault::NoNvmeTcp(_) | Fault::NoNvmeAuthentication => ("NVMeUnavailable", "NVMe/TCP"),
+    let (reason, name) = match (&fault, protocol) {
+        (Fault::NoIscsid | Fault::NoIscsiadm, _) | (Fault::InContainer, Frontend::Iscsi) => {
+            ("ISCSIUnavailable", "iSCSI")
+        }
+        (Fault::NoNvmeTcp(_) | Fault::NvmeTcpNotInstalled(_) | Fault::InContainer, _) => {
+            ("NVMeUnavailable", "NVMe/TCP")
+        }
         _ => {
             warn!(%protocol, error = %fault, "cannot check the initiator");
             return false;
         }
     };
     let note = format!("Ballast volumes cannot be mounted over {name}: {fault}");
-    reporter.warning(node, reason, &note).await;
+    match fault {
+        // Only `doctor` knows whether a class uses NVMe.
+        Fault::NvmeTcpNotInstalled(_) => reporter.normal(node, reason, &note).await,
+        _ => reporter.warning(node, reason, &note).await,
+    }
     false
 }
 

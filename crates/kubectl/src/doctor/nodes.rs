@@ -9,8 +9,8 @@ use crate::text::units::age;
 use crate::version::major_minor;
 
 const OLDEST_KERNEL: (u32, u32) = (4, 18);
-/// The first with NVMe authentication. An older kernel may have a backport.
-const OLDEST_NVME_KERNEL: (u32, u32) = (6, 0);
+/// The first with the option `fast_io_fail_tmo`. An older kernel may have a backport.
+const OLDEST_NVME_KERNEL: (u32, u32) = (5, 11);
 /// The node plugin repeats its warning about every five minutes while an initiator is missing.
 const EVENT_LIFETIME_MS: u64 = 7 * 60 * 1000;
 
@@ -33,7 +33,7 @@ fn node(node: &Value, facts: &Facts) -> Finding {
     let kernel = match major_minor(release) {
         Some(found) if found < OLDEST_KERNEL => (Verdict::Failed, format!("Linux {release} is older than 4.18")),
         Some(found) if found < OLDEST_NVME_KERNEL && facts.protocols.contains(&Frontend::Nvme) => {
-            (Verdict::Warning, format!("Linux {release} is older than 6.0, and may lack NVMe authentication"))
+            (Verdict::Warning, format!("Linux {release} is older than 5.11, and may not mount NVMe volumes"))
         }
         Some(_) => (Verdict::Ok, format!("Linux {release}")),
         None => (Verdict::Unknown, format!("cannot read the kernel version {release:?}")),

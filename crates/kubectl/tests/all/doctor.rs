@@ -87,7 +87,7 @@ async fn a_check_without_facts_does_not_pass() {
 #[tokio::test]
 async fn nodes_need_only_the_protocols_of_the_classes_and_volumes() {
     let cluster = Cluster::new().await;
-    cluster.put("v1", "Node", "node1", json!({"status": {"nodeInfo": {"kernelVersion": "5.15.0"}}})).await;
+    cluster.put("v1", "Node", "node1", json!({"status": {"nodeInfo": {"kernelVersion": "5.10.0"}}})).await;
     let mut event = iscsi_event("node2", 10);
     event["reason"] = json!("NVMeUnavailable");
     event["message"] = json!("no nvme-tcp");
@@ -96,7 +96,7 @@ async fn nodes_need_only_the_protocols_of_the_classes_and_volumes() {
     assert_eq!(findings(&cluster).await.len(), 1);
 
     cluster.put(STORAGE, "StorageClass", "fast", json!({"parameters": {"protocol": "nvme"}})).await;
-    let expected = ["node1 warning: Linux 5.15.0 is older than 6.0", "no nvme-tcp", "iscsid is not running"];
+    let expected = ["node1 warning: Linux 5.10.0 is older than 5.11", "no nvme-tcp", "iscsid is not running"];
     assert_has(&findings(&cluster).await.join("\n"), &expected);
 
     let spec = json!({"spec": {"iqn": "nqn.2016-09.com.openebs.cstor:pvc-1"}});

@@ -121,7 +121,7 @@ pub fn router(
         // Each method of these three narrows this further.
         .add_service(InterceptedService::new(succession, only(&[Role::Target])))
         .add_service(InterceptedService::new(data, only(&[Role::Pool, Role::Target])))
-        .add_service(InterceptedService::new(snapshots, only(&[Role::Target])))
+        .add_service(InterceptedService::new(snapshots, only(&[Role::Control, Role::Target])))
         .add_service(InterceptedService::new(standby, only(&[Role::Control, Role::Target])))
         .add_service(InterceptedService::new(rebuild, only(&[Role::Pool])))
         .add_service(MapRepairServer::with_interceptor(IntegrityService(members.clone()), only(&[Role::Pool])))

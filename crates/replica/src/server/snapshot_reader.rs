@@ -8,7 +8,7 @@ use ballast_api::snapshot::{
 };
 use ballast_api::{Lba, VolumeId};
 use ballast_pool::{PoolError, SnapshotReadError, SnapshotReader};
-use ballast_rpc::tls::Caller;
+use ballast_rpc::tls::{Caller, Role};
 use tonic::{Request, Response, Status};
 
 use super::data::check_target;
@@ -26,6 +26,10 @@ impl SnapshotReaderService {
     /// The member that holds the volume's data, if the caller may read it.
     fn member(&self, caller: &Caller, volume: &[u8]) -> Result<Arc<Member>, Status> {
         check_target(caller, volume)?;
+        self.find(volume)
+    }
+
+    fn find(&self, volume: &[u8]) -> Result<Arc<Member>, Status> {
         let volume = VolumeId::from_slice(volume).map_err(|error| Status::invalid_argument(error.to_string()))?;
         let member = self.0.get(volume).ok_or_else(|| Status::not_found("no replica of this volume"))?;
         if member.config().replica.is_witness() {
@@ -70,7 +74,10 @@ impl snapshot_reader_server::SnapshotReader for SnapshotReaderService {
     }
 
     async fn changes(&self, request: Request<ChangesRequest>) -> Result<Response<ChangesReply>, Status> {
-        let member = self.member(&Caller::of(&request), &request.get_ref().volume)?;
+        let (caller, volume) = (Caller::of(&request), &request.get_ref().volume);
+        // The CSI controller reports changed blocks. Their addresses reveal no data.
+        let member =
+            if caller.require(Role::Control).is_ok() { self.find(volume) } else { self.member(&caller, volume) }?;
         let request = request.into_inner();
         let base = (!request.base.is_empty()).then(|| snapshots::id(&request.base)).transpose()?;
         let (reader, base) = (reader(&member, &request.snapshot)?, base.map(|id| member.view().stored_id(id)));

@@ -4,6 +4,7 @@ mod attributes;
 mod freezing;
 mod groups;
 mod keep;
+mod metadata;
 mod protocol;
 mod rewind;
 mod shares;
@@ -25,6 +26,7 @@ use ballast_api::k8s::config::{Config, VolumeSettings};
 use ballast_api::k8s::policy::CStorVolumePolicy;
 use ballast_api::k8s::records::{Placement, Record as _};
 use ballast_api::k8s::{CStorPool, CStorVolume, StoragePoolClaim, labels};
+use ballast_api::snapshot::{Change, ChangesReply, ChangesRequest};
 use ballast_apisim::{ApiSim, Fault};
 use ballast_rpc::group_snapshot::Member;
 use k8s_openapi::api::core::v1::{Node, PersistentVolumeClaim};
@@ -56,6 +58,10 @@ struct Storage {
     attempts: u64,
     /// The number of attempts that fail after their first member.
     group_failures: u64,
+    /// The first block and the length of each change between any two snapshots.
+    changes: Vec<(u64, u64)>,
+    /// The number of requests for changes that reach a pool without the snapshots.
+    lost_pages: u64,
     version: u64,
     users: Vec<String>,
     target_down: bool,
@@ -84,6 +90,20 @@ impl DataPlane for Mutex<Storage> {
         }
         storage.take(&request.volume, &request.name, &request.snapshot, request.time_s * 1000);
         Ok(())
+    }
+
+    async fn changes(&self, _: &str, request: ChangesRequest) -> Result<ChangesReply, Status> {
+        let mut storage = self.lock().unwrap();
+        if let Some(left) = storage.lost_pages.checked_sub(1) {
+            storage.lost_pages = left;
+            return Err(Status::not_found("no replica of this volume"));
+        }
+        let mut rest =
+            storage.changes.iter().filter(|(lba, blocks)| lba + blocks > request.from).map(|(first, blocks)| {
+                let lba = request.from.max(*first);
+                Change { lba, blocks: first + blocks - lba, hole: false }
+            });
+        Ok(ChangesReply { changes: rest.by_ref().take(2).collect(), next: rest.next().map(|change| change.lba) })
     }
 
     async fn take_group(&self, members: &[Member]) -> Result<(), Status> {

@@ -24,8 +24,7 @@ pub(super) fn format(device: &str, passphrase: &Passphrase) -> Result<()> {
         "--key-size=512",
         // Pools write whole 4 KiB blocks atomically.
         "--sector-size=4096",
-        // A 2 MiB header, in 512-byte sectors.
-        "--offset=4096",
+        &format!("--offset={}", crate::content::LUKS_HEADER_BYTES / 512),
         // The default takes up to 1 GiB for each volume that is being opened.
         "--pbkdf=argon2id",
         "--pbkdf-memory=65536",

@@ -1,5 +1,6 @@
 //! The real [`Host`].
 
+mod container;
 mod cryptsetup;
 mod file_system;
 mod freeze;
@@ -40,6 +41,7 @@ pub(super) struct Linux {
     cgroups: PathBuf,
     /// Records the file systems that may be frozen.
     frozen: PathBuf,
+    is_container: bool,
 }
 
 impl Linux {
@@ -47,7 +49,12 @@ impl Linux {
         let (cgroups, frozen) =
             (host_root.join("sys/fs/cgroup"), kubelet_dir.join("plugins").join(DRIVER).join("frozen"));
         let nvme = Nvme::new(PathBuf::from("/"), host_root.clone());
-        Self { iscsiadm: Iscsiadm::new(host_root), nvme, kubelet_dir, cgroups, frozen }
+        let is_container = container::is_container(Path::new("/proc"), &host_root);
+        Self { iscsiadm: Iscsiadm::new(host_root), nvme, kubelet_dir, cgroups, frozen, is_container }
+    }
+
+    fn refuse_container(&self) -> Result<()> {
+        if self.is_container { Err(Fault::InContainer) } else { Ok(()) }
     }
 }
 
@@ -57,6 +64,7 @@ fn device(name: &str) -> String {
 
 impl Host for Linux {
     fn check_initiator(&self, protocol: Frontend) -> Result<()> {
+        self.refuse_container()?;
         if protocol == Frontend::Nvme { self.nvme.check() } else { self.iscsiadm.check() }
     }
 
@@ -65,11 +73,10 @@ impl Host for Linux {
     }
 
     fn login(&self, attachment: &Attachment) -> Result<()> {
-        if attachment.protocol() == Frontend::Nvme {
-            self.nvme.login(attachment)
-        } else {
-            self.iscsiadm.login(attachment)
-        }
+        let is_nvme = attachment.protocol() == Frontend::Nvme;
+        let login = if is_nvme { self.nvme.login(attachment) } else { self.iscsiadm.login(attachment) };
+        // It is tried anyway, because some set-ups lend a container the host's iscsid.
+        login.or_else(|fault| self.refuse_container().and(Err(fault)))
     }
 
     fn restore_paths(&self, session: &Session) -> Result<()> {

@@ -5,7 +5,7 @@ use std::io::ErrorKind;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
-use ballast_api::nvme::HOST_PREFIX;
+use ballast_api::nvme::{HOST_PREFIX, split_host};
 
 use crate::node::error::{Fault, Result};
 use crate::node::linux::sysfs::{self, attribute, children, file_name};
@@ -53,7 +53,8 @@ fn read(directory: PathBuf, wanted: Option<&VolumeId>) -> Option<Controller> {
         ("deleting" | "deleting (no IO)" | "dead", _) => State::Deleting,
         _ => State::Connecting,
     };
-    let user = attribute(&directory, "hostnqn")?.strip_prefix(HOST_PREFIX).unwrap_or_default().to_owned();
+    let user =
+        split_host(&attribute(&directory, "hostnqn")?).0.strip_prefix(HOST_PREFIX).unwrap_or_default().to_owned();
     let portal = attribute(&directory, "address").as_deref().and_then(parse_address);
     let disk = namespace.and_then(|path| disk_name(&file_name(&path)?));
     Some(Controller { directory, volume, user, portal, state, disk })

@@ -12,23 +12,35 @@ use crate::node::linux::sysfs::attribute;
 pub(super) const FABRICS: &str = "dev/nvme-fabrics";
 const MODPROBE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Must precede a connect, because a kernel logs an option that it does not know, with its value.
-pub(super) fn prepare(root: &Path, host_root: &Path) -> Result<()> {
-    if !root.join("sys/module/nvme_tcp").exists() {
-        with_root(host_root, load)?;
-    }
-    match fs::read_to_string(root.join(FABRICS)) {
-        Ok(options) if options.contains("dhchap_secret=") => Ok(()),
-        Err(error) if error.kind() != ErrorKind::InvalidInput => Err(Fault::io("read /dev/nvme-fabrics")(error)),
-        // A kernel that does not list its options predates authentication.
-        _ => Err(Fault::NoNvmeAuthentication),
-    }
+fn is_loaded(root: &Path) -> bool {
+    root.join("sys/module/nvme_tcp").exists()
 }
 
-fn load() -> Result<()> {
-    let path = locate("modprobe").ok_or_else(|| Fault::NoNvmeTcp(String::from("the node has no modprobe")))?;
+/// Loads the initiator.
+pub(super) fn prepare(root: &Path, host_root: &Path) -> Result<()> {
+    if is_loaded(root) { Ok(()) } else { with_root(host_root, || modprobe(&["nvme-tcp"], Fault::NoNvmeTcp)) }
+}
+
+/// Checks that the initiator could be loaded.
+pub(super) fn check_installed(root: &Path, host_root: &Path) -> Result<()> {
+    let dry_run = || modprobe(&["-n", "nvme-tcp"], Fault::NvmeTcpNotInstalled);
+    if is_loaded(root) { Ok(()) } else { with_root(host_root, dry_run) }
+}
+
+fn modprobe(arguments: &[&str], fault: fn(String) -> Fault) -> Result<()> {
+    let path = locate("modprobe").ok_or_else(|| fault(String::from("the node has no modprobe")))?;
     let modprobe = Program { timeout: Some(MODPROBE_TIMEOUT), ..Program::new(&path) };
-    modprobe.run(&["nvme-tcp"]).map(drop).map_err(|fault| Fault::NoNvmeTcp(fault.to_string()))
+    modprobe.run(arguments).map(drop).map_err(|cause| fault(cause.to_string()))
+}
+
+/// Must precede a connect with a key, because a kernel logs an option that it does not know, with its value.
+pub(super) fn accepts_keys(root: &Path) -> Result<bool> {
+    match fs::read_to_string(root.join(FABRICS)) {
+        Ok(options) => Ok(options.contains("dhchap_secret=")),
+        // A kernel that does not list its options predates authentication.
+        Err(error) if error.kind() == ErrorKind::InvalidInput => Ok(false),
+        Err(error) => Err(Fault::io("read /dev/nvme-fabrics")(error)),
+    }
 }
 
 /// Linux 6.1 accepts a key even if it was built without authentication, and then fails with EIO. Only its symbols
@@ -43,5 +55,9 @@ pub(super) fn ignores_keys(root: &Path) -> bool {
 }
 
 pub(super) fn has_multipath(root: &Path) -> bool {
-    attribute(root, "sys/module/nvme_core/parameters/multipath").is_some_and(|flag| flag == "Y")
+    match attribute(root, "sys/module/nvme_core/parameters/multipath") {
+        Some(flag) => flag == "Y",
+        // RHEL 10 always has multipath, and so no switch for it.
+        None => root.join("sys/module/nvme_core/parameters/iopolicy").exists(),
+    }
 }

@@ -17,7 +17,7 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use ballast_api::Frontend;
-use ballast_api::nvme::{HOST_PREFIX, Key, SERVICE_PORTS};
+use ballast_api::nvme::{HOST_PREFIX, Key, SERVICE_PORTS, host_proof, split_host};
 use sha2::{Digest as _, Sha256};
 use uuid::Uuid;
 
@@ -33,30 +33,52 @@ const IO_QUEUES: u32 = 2;
 /// The failover probe waits this long for a Keep Alive.
 const KEEP_ALIVE_SECONDS: u32 = 5;
 const KEY_ATTRIBUTE: &str = "dhchap_secret";
+const HOST_ATTRIBUTE: &str = "hostnqn";
+
+/// How a host proves its attachment. Deliberately not `Debug`.
+struct Credentials {
+    /// It ends with a secret if there is no key.
+    host: String,
+    /// `None` if the kernel lacks authentication.
+    key: Option<String>,
+}
 
 pub(super) struct Nvme {
     /// The parent of `dev`, `proc` and `sys`.
     root: PathBuf,
     host_root: PathBuf,
-    /// Set by the first login. A node without NVMe volumes loads no module and reports no fault.
+    /// Set by the first login. A node without NVMe volumes loads no module.
     is_needed: AtomicBool,
+    /// Whether the module is known to be there, so that it is not looked for again.
+    is_installed: AtomicBool,
     ignores_keys: OnceLock<bool>,
 }
 
 impl Nvme {
     pub(super) fn new(root: PathBuf, host_root: PathBuf) -> Self {
-        Self { root, host_root, is_needed: AtomicBool::new(false), ignores_keys: OnceLock::new() }
+        let (is_needed, is_installed) = Default::default();
+        Self { root, host_root, is_needed, is_installed, ignores_keys: OnceLock::new() }
     }
 
     pub(super) fn check(&self) -> Result<()> {
-        if !self.is_needed.load(Ordering::Relaxed) {
-            return Ok(());
+        if self.is_needed.load(Ordering::Relaxed) {
+            return kernel::prepare(&self.root, &self.host_root);
         }
-        kernel::prepare(&self.root, &self.host_root)?;
-        if *self.ignores_keys.get_or_init(|| kernel::ignores_keys(&self.root)) {
-            return Err(Fault::NoNvmeAuthentication);
+        if !self.is_installed.load(Ordering::Relaxed) {
+            kernel::check_installed(&self.root, &self.host_root)?;
+            self.is_installed.store(true, Ordering::Relaxed);
         }
         Ok(())
+    }
+
+    fn credentials(&self, attachment: &Attachment) -> Result<Credentials> {
+        let (host, secret) = (format!("{HOST_PREFIX}{}", attachment.chap_user), attachment.chap_secret.as_bytes());
+        if !kernel::accepts_keys(&self.root)? || *self.ignores_keys.get_or_init(|| kernel::ignores_keys(&self.root)) {
+            return Ok(Credentials { host: host + &host_proof(secret), key: None });
+        }
+        let key =
+            Key::of_secret(secret).map_err(|_| Fault::argument("publish_context.chapSecret", "is not a valid key"))?;
+        Ok(Credentials { host, key: Some(key.to_text()) })
     }
 
     pub(super) fn sessions(&self, volume: Option<&VolumeId>) -> Result<Vec<Session>> {
@@ -93,12 +115,9 @@ impl Nvme {
     pub(super) fn login(&self, attachment: &Attachment) -> Result<()> {
         self.is_needed.store(true, Ordering::Relaxed);
         self.check()?;
-        let key = Key::of_secret(attachment.chap_secret.as_bytes())
-            .map_err(|_| Fault::argument("publish_context.chapSecret", "is not a valid key"))?
-            .to_text();
-        let connect = |port: u16| {
-            self.connect(SocketAddr::new(attachment.portal.ip(), port), &attachment.target, &attachment.chap_user, &key)
-        };
+        let credentials = self.credentials(attachment)?;
+        let connect =
+            |port| self.connect(SocketAddr::new(attachment.portal.ip(), port), &attachment.target, &credentials);
         if kernel::has_multipath(&self.root) {
             let [first, second] = SERVICE_PORTS.map(connect);
             second.or(first)
@@ -117,9 +136,15 @@ impl Nvme {
         }
         let existing = controllers.iter().find_map(|one| Some((one.portal?.ip(), &one.directory)));
         let (Some((ip, directory)), Some(port)) = (existing, self.missing_port(&controllers)) else { return Ok(()) };
-        let key = fs::read_to_string(directory.join(KEY_ATTRIBUTE)).map_err(Fault::io("read a controller's key"))?;
+        let read = |name: &str| {
+            let text =
+                fs::read_to_string(directory.join(name)).map_err(Fault::io("read a controller's credentials"))?;
+            Ok::<_, Fault>(text.trim().to_owned())
+        };
+        let host = read(HOST_ATTRIBUTE)?;
+        let key = split_host(&host).1.is_none().then(|| read(KEY_ATTRIBUTE)).transpose()?;
         let target = Frontend::Nvme.qualify(session.volume.as_str());
-        self.connect(SocketAddr::new(ip, port), &target, &session.user, key.trim())
+        self.connect(SocketAddr::new(ip, port), &target, &Credentials { host, key })
     }
 
     /// Needs no response from the target, and fails the queued I/O.
@@ -140,18 +165,19 @@ impl Nvme {
 
     /// The controller reconnects for ever, so no outage removes the disk. Its I/O does not wait for ever, so that an
     /// unmount or a shutdown ends.
-    fn connect(&self, portal: SocketAddr, target: &str, user: &str, key: &str) -> Result<()> {
-        let host = format!("{HOST_PREFIX}{user}");
-        let (ip, port, id, timeout) = (portal.ip(), portal.port(), host_id(&host), PATH_TIMEOUT.as_secs());
+    fn connect(&self, portal: SocketAddr, target: &str, credentials: &Credentials) -> Result<()> {
+        let Credentials { host, key } = credentials;
+        let secret_attribute = if key.is_some() { KEY_ATTRIBUTE } else { HOST_ATTRIBUTE };
+        let key = key.as_ref().map(|key| format!(",dhchap_secret={key}")).unwrap_or_default();
+        let (ip, port, id, timeout) = (portal.ip(), portal.port(), host_id(host), PATH_TIMEOUT.as_secs());
         let options = format!(
             "transport=tcp,traddr={ip},trsvcid={port},nqn={target},hostnqn={host},hostid={id},nr_io_queues={IO_QUEUES},\
-             keep_alive_tmo={KEEP_ALIVE_SECONDS},reconnect_delay=1,ctrl_loss_tmo=-1,fast_io_fail_tmo={timeout},\
-             dhchap_secret={key}\n"
+             keep_alive_tmo={KEEP_ALIVE_SECONDS},reconnect_delay=1,ctrl_loss_tmo=-1,fast_io_fail_tmo={timeout}{key}\n"
         );
         write(&self.root.join(kernel::FABRICS), &options).map_err(|source| Fault::Connect { portal, source })?;
-        // Linux 6.1 lets every user read the key, also in a pod.
+        // Linux lets every user read the host NQN, and 6.1 the key too, also in a pod.
         for controller in controller::list(&self.root, VolumeId::from_target(target).as_ref())? {
-            let attribute = controller.directory.join(KEY_ATTRIBUTE);
+            let attribute = controller.directory.join(secret_attribute);
             if let Err(error) = fs::set_permissions(attribute, Permissions::from_mode(0o600)) {
                 tracing::warn!(volume = controller.volume.as_str(), %error, "cannot restrict access to an NVMe key");
             }

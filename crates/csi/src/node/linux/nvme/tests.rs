@@ -116,15 +116,31 @@ fn a_node_without_multipath_has_one_controller_and_refuses_a_standby() {
 }
 
 #[test]
-fn a_kernel_without_authentication_never_gets_the_key() {
+fn a_kernel_without_authentication_gets_a_secret_host_nqn_and_never_the_key() {
     for (path, text) in [(kernel::FABRICS, "transport=%s"), ("proc/kallsyms", "0 T nvmf_connect_admin_queue")] {
         let node = Node::new();
         node.put(path, text);
-        node.nvme.check().unwrap();
-        assert!(matches!(node.nvme.login(&attachment(1)), Err(Fault::NoNvmeAuthentication)));
-        assert!(matches!(node.nvme.check(), Err(Fault::NoNvmeAuthentication)));
-        assert!(node.connects().is_empty());
+        node.nvme.login(&attachment(1)).unwrap();
+        let host = format!("{HOST_PREFIX}csi-1{}", host_proof(b"hunter2"));
+        node.controller(1, "live", "optimized");
+        node.put("sys/class/nvme/nvme1/hostnqn", &host);
+        assert_eq!(node.session().user, "csi-1");
+        node.nvme.restore_paths(&node.session()).unwrap();
+        let connects = node.connects();
+        assert_eq!(connects.len(), 3);
+        assert!(connects.iter().all(|options| options["hostnqn"] == host && !options.contains_key(KEY_ATTRIBUTE)));
+        let attribute = node.root.path().join("sys/class/nvme/nvme1/hostnqn");
+        assert_eq!(attribute.metadata().unwrap().permissions().mode() & 0o777, 0o600);
     }
+}
+
+#[test]
+fn a_kernel_without_the_switch_has_multipath_if_it_has_its_policy() {
+    let node = Node::new();
+    fs::remove_file(node.root.path().join(MULTIPATH)).unwrap();
+    assert!(!kernel::has_multipath(node.root.path()));
+    node.put("sys/module/nvme_core/parameters/iopolicy", "numa");
+    assert!(kernel::has_multipath(node.root.path()));
 }
 
 #[test]
