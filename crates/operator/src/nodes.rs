@@ -94,6 +94,15 @@ pub(crate) fn is_cordoned(node: &Node) -> bool {
     node.spec.as_ref().and_then(|spec| spec.unschedulable).unwrap_or(false) || is_terminating(node)
 }
 
+/// Whether the machine was added to one of Rancher's custom clusters. Rancher upgrades it in place, and cannot replace it.
+fn is_registered_with_rancher(node: &Node) -> bool {
+    let starts_with =
+        |key: &str, prefix: &str| node.annotations().get(key).is_some_and(|value| value.starts_with(prefix));
+    starts_with(MACHINE_ANNOTATION, "custom-")
+        && starts_with("cluster.x-k8s.io/cluster-namespace", "fleet-")
+        && !node.annotations().contains_key("cluster.x-k8s.io/owner-kind")
+}
+
 /// Whether a drain ends with the loss of the node's disks.
 pub(crate) fn is_ephemeral(node: &Node, setting: Option<Wanted>) -> bool {
     match (node.labels().get(EPHEMERAL), setting) {
@@ -104,7 +113,7 @@ pub(crate) fn is_ephemeral(node: &Node, setting: Option<Wanted>) -> bool {
         (None, Some(Wanted::Off) | None) => false,
         (None, Some(Wanted::Auto)) => {
             MANAGED_LABELS.iter().any(|label| node.labels().contains_key(*label))
-                || node.annotations().contains_key(MACHINE_ANNOTATION)
+                || (node.annotations().contains_key(MACHINE_ANNOTATION) && !is_registered_with_rancher(node))
         }
     }
 }
@@ -182,6 +191,24 @@ mod tests {
         }
         let drained = node(&[dedicated, ("karpenter.sh/disrupted", "NoSchedule"), ("example.com/drain", "NoSchedule")]);
         assert!(admits(&drained, &drain_tolerations(&drained)));
+    }
+
+    #[test]
+    fn only_ranchers_custom_machines_are_expected_to_return() {
+        for (machine, namespace, owner, expected) in [
+            ("custom-d8ea5ba6e941", "fleet-default", None, false),
+            ("custom-pool-7f9c4-x2x4z", "fleet-default", Some("MachineSet"), true),
+            ("custom-1", "default", None, true),
+            ("workers-1", "fleet-default", None, true),
+        ] {
+            let mut node = Node::default();
+            let pairs = [("machine", Some(machine)), ("cluster-namespace", Some(namespace)), ("owner-kind", owner)];
+            let pairs = pairs
+                .into_iter()
+                .filter_map(|(key, value)| Some((format!("cluster.x-k8s.io/{key}"), value?.to_owned())));
+            node.annotations_mut().extend(pairs);
+            assert_eq!(is_ephemeral(&node, Some(Wanted::Auto)), expected, "{machine}");
+        }
     }
 
     #[test]

@@ -12,12 +12,13 @@ use ballast_api::k8s::config::typed;
 use ballast_api::k8s::pool::CStorPoolSpec;
 use ballast_api::k8s::{BlockDevice, CStorPool, Condition, StoragePoolClaim, labels};
 use ballast_kubeutil::finalizer;
+use k8s_openapi::api::storage::v1::VolumeAttachment;
 use kube::api::ListParams;
 use kube::runtime::controller::Action;
 use kube::{Api, ResourceExt as _};
 use serde_json::json;
 
-use super::device::is_sparse;
+use super::device::{ineligibility, is_sparse};
 use super::layout::{self, Layout};
 use super::select::{Pick, Selection, device_names, listed, select};
 use super::{budget, departure, foreign, mirrors, objects};
@@ -32,6 +33,8 @@ use crate::nodes::{Departure, is_cordoned};
 const RESYNC: Duration = Duration::from_secs(5);
 /// How many names are tried for a new pool.
 const NAME_ATTEMPTS: usize = 4;
+/// How many nodes with disks of other drivers the status names.
+const MAX_DOUBTS: usize = 3;
 
 pub(crate) async fn reconcile(claim: Arc<StoragePoolClaim>, context: Arc<Context>) -> Result<Action, Error> {
     let claims: Api<StoragePoolClaim> = Api::all(context.client.clone());
@@ -54,13 +57,20 @@ pub(crate) async fn reconcile(claim: Arc<StoragePoolClaim>, context: Arc<Context
     // Update the budget first: node drains depend on it even if the claim is invalid.
     protect(&claim, &pools, &context).await;
     let mut devices: Vec<BlockDevice> = context.devices.state().into_iter().map(Arc::unwrap_or_clone).collect();
+    let model = claim.annotations().get(foreign::MODEL).filter(|_| chooses_disks(&claim));
+    devices.retain(|device| model.is_none_or(|model| foreign::has_model(device, model)));
     let mut selected =
         checked.map_err(|error| error.to_string()).and_then(|_| select_devices(&claim, &devices, &pools, &context));
     // Select again from a live list before any change: a stale cache could assign a device twice.
     if selected.as_ref().is_ok_and(Selection::changes) {
         pools = all.list(&ListParams::default()).await?.items;
         mark_foreign(&mut devices, &context);
+        let doubts = match chooses_disks(&claim) && model.is_none() {
+            true => drop_doubtful(&mut devices, &context).await?,
+            false => Vec::new(),
+        };
         selected = select_devices(&claim, &devices, &pools, &context);
+        selected.iter_mut().for_each(|selection| selection.missing.extend_from_slice(&doubts));
     }
     let mut selection = match selected {
         Ok(selection) => selection,
@@ -161,6 +171,33 @@ fn mark_foreign(devices: &mut [BlockDevice], context: &Context) {
             foreign::mark(device, std::iter::once(&*volume));
         }
     }
+}
+
+/// Whether the claim takes disks that nobody has named.
+fn chooses_disks(claim: &StoragePoolClaim) -> bool {
+    claim.spec.type_ == "disk" && listed(claim).is_none() && !claim.annotations().contains_key(layout::ANNOTATION)
+}
+
+/// Removes the devices that another driver may have attached, and returns the reasons. A VolumeAttachment exists before
+/// its disk appears, so a list that is newer than `devices` misses none.
+async fn drop_doubtful(devices: &mut Vec<BlockDevice>, context: &Context) -> Result<Vec<String>, Error> {
+    let attachments = Api::<VolumeAttachment>::all(context.client.clone()).list(&ListParams::default()).await?.items;
+    let mut reasons = Vec::new();
+    for attachment in
+        foreign::unrecognised(&attachments, devices, |name| context.unpacked(&context.persistent_volumes, name))
+    {
+        let dropped: Vec<_> = devices.extract_if(.., |device| foreign::is_on_node_of(device, attachment)).collect();
+        if dropped.iter().any(|device| ineligibility(device, false, false).is_none()) {
+            reasons.push(format!(
+                "{} may have attached any disk of node {}; list the devices, or annotate the claim with {}",
+                attachment.spec.attacher,
+                attachment.spec.node_name,
+                foreign::MODEL
+            ));
+        }
+    }
+    reasons.truncate(MAX_DOUBTS);
+    Ok(reasons)
 }
 
 fn select_devices(

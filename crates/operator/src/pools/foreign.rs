@@ -1,11 +1,15 @@
 //! Recognises disks that belong to PersistentVolumes. A freshly attached one is as blank as a free disk.
 
 use ballast_api::k8s::BlockDevice;
+use ballast_api::k8s::attachments::DRIVER;
 use k8s_openapi::api::core::v1::PersistentVolume;
+use k8s_openapi::api::storage::v1::VolumeAttachment;
 use kube::ResourceExt as _;
 
 use super::device::host_of;
 
+/// The annotation that limits a claim without a device list to disks of one model.
+pub(super) const MODEL: &str = "openebs.io/device-model";
 /// Shorter identifiers would match unrelated disks.
 const MIN_ID_CHARS: usize = 8;
 /// virtio truncates a serial number to this length.
@@ -18,6 +22,30 @@ pub(super) fn mark<'a>(device: &mut BlockDevice, mut volumes: impl Iterator<Item
         device.spec.filesystem.fs_type = String::from("a PersistentVolume");
         device.status.get_or_insert_default().message = Some(volume.name_any());
     }
+}
+
+/// The attachments of other drivers whose disk is not recognised among its node's devices. It may be any of them.
+pub(super) fn unrecognised<'a>(
+    attachments: &'a [VolumeAttachment],
+    devices: &[BlockDevice],
+    volume_named: impl Fn(&str) -> Option<std::sync::Arc<PersistentVolume>>,
+) -> Vec<&'a VolumeAttachment> {
+    let is_recognised = |attachment: &VolumeAttachment| {
+        let volume = attachment.spec.source.persistent_volume_name.as_deref().and_then(&volume_named);
+        let mut near = devices.iter().filter(|device| is_on_node_of(device, attachment));
+        volume.is_some_and(|volume| near.any(|device| backs(device, &volume)))
+    };
+    attachments.iter().filter(|attachment| attachment.spec.attacher != DRIVER && !is_recognised(attachment)).collect()
+}
+
+pub(super) fn is_on_node_of(device: &BlockDevice, attachment: &VolumeAttachment) -> bool {
+    device.spec.node_attributes.node_name == attachment.spec.node_name || host_of(device) == attachment.spec.node_name
+}
+
+/// Whether the device is of this model. udev writes a model's spaces as underscores.
+pub(super) fn has_model(device: &BlockDevice, model: &str) -> bool {
+    let wanted = normalize(model);
+    !wanted.is_empty() && normalize(&device.spec.details.model) == wanted
 }
 
 fn backs(device: &BlockDevice, volume: &PersistentVolume) -> bool {

@@ -23,6 +23,7 @@ mod nvme;
 mod orphans;
 mod placement;
 mod pool_cluster;
+mod providers;
 mod rebalance;
 mod replacement;
 mod restoring;

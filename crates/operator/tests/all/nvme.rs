@@ -79,10 +79,11 @@ fn add_pod(cluster: &Cluster, name: &str, ready: &str) {
 
 async fn routes(cluster: &Cluster) -> [String; 2] {
     sleep(SETTLE).await;
-    ["nvme-4420", "nvme-4421"].map(|port| {
+    [4420, 4421].map(|number| {
+        let port = format!("nvme-{number}");
         let slice = cluster.sim.get::<EndpointSlice>(NAMESPACE, &format!("pvc-1-{port}")).unwrap();
         assert_eq!(slice.labels()["kubernetes.io/service-name"], "pvc-1");
-        assert_eq!(json!(slice.ports), json!([{ "name": port, "port": 4420, "protocol": "TCP" }]));
+        assert_eq!(json!(slice.ports), json!([{ "name": port, "port": number, "protocol": "TCP" }]));
         slice.endpoints.into_iter().flatten().flat_map(|endpoint| endpoint.addresses).collect()
     })
 }
@@ -157,5 +158,19 @@ async fn each_port_of_two_targets_keeps_one_ready_pod() {
 
     request(&cluster, "iscsi");
     cluster.until("the slices are deleted", |c| c.sim.list::<EndpointSlice>().is_empty()).await;
+    operator.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_target_of_the_last_release_is_reached_on_its_only_port() {
+    let (cluster, operator) = csi_volume("nvme", 2).await;
+    assert!(objects(&cluster)[1].contains(r#""--nvme-portal","[::]:4421""#));
+    add_pod(&cluster, "1", "True");
+    let make_old = |pod: &mut Pod| _ = pod.labels_mut().insert("openebs.io/nvme-routed".into(), "true".into());
+    cluster.sim.edit(NAMESPACE, "1", make_old).unwrap();
+    sleep(SETTLE).await;
+    let ports: Vec<_> =
+        cluster.sim.list::<EndpointSlice>().into_iter().map(|slice| slice.ports.unwrap()[0].port).collect();
+    assert_eq!(ports, [Some(4420); 2]);
     operator.stop().await;
 }

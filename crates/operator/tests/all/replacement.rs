@@ -18,10 +18,10 @@ use crate::placement::racks;
 use crate::support::{Cluster, NAMESPACE, Operator, add_node};
 
 const VOLUMES: [&str; 3] = ["pvc-1", "pvc-2", "pvc-3"];
-const NODES: [&str; 3] = ["node1", "node2", "node3"];
+pub(crate) const NODES: [&str; 3] = ["node1", "node2", "node3"];
 
 /// Three pools, and idle volumes with one, two and three replicas.
-async fn three_nodes(ephemeral: Wanted) -> (Cluster, Operator) {
+pub(crate) async fn three_nodes(ephemeral: Wanted) -> (Cluster, Operator) {
     let (cluster, operator) = racks("abc", |cluster| cluster.features.ephemeral_nodes = Some(ephemeral)).await;
     run_pods(&cluster);
     allow_witnesses(&cluster);
@@ -31,15 +31,15 @@ async fn three_nodes(ephemeral: Wanted) -> (Cluster, Operator) {
     (cluster, operator)
 }
 
-fn allow_witnesses(cluster: &Cluster) {
+pub(crate) fn allow_witnesses(cluster: &Cluster) {
     cluster.pools().iter().for_each(|pool| cluster.data_plane.upgrade(&pool.name_any()));
 }
 
-fn are_healthy(cluster: &Cluster) -> bool {
+pub(crate) fn are_healthy(cluster: &Cluster) -> bool {
     VOLUMES.iter().all(|volume| cluster.phase(volume) == "Healthy")
 }
 
-fn hosts(cluster: &Cluster) -> String {
+pub(crate) fn hosts(cluster: &Cluster) -> String {
     let mut hosts: Vec<_> = cluster.pools().into_iter().map(|pool| pool.spec.host_name).collect();
     hosts.sort();
     hosts.join(" ")
@@ -49,17 +49,17 @@ fn taint(cluster: &Cluster, node: &str) {
     set_taint(cluster, node, "karpenter.sh/disrupted");
 }
 
-fn set_taint(cluster: &Cluster, node: &str, key: &str) {
+pub(crate) fn set_taint(cluster: &Cluster, node: &str, key: &str) {
     let taint = Taint { key: key.into(), effect: "NoSchedule".into(), ..Taint::default() };
     cluster.sim.edit::<Node>("", node, |node| node.spec.get_or_insert_default().taints = Some(vec![taint])).unwrap();
 }
 
-fn destroy(cluster: &Cluster, node: &str) {
+pub(crate) fn destroy(cluster: &Cluster, node: &str) {
     cluster.data_plane.stop(&cluster.pool_on(node));
     assert!(cluster.sim.delete::<Node>("", node));
 }
 
-async fn evict_and_destroy(cluster: &Cluster, node: &str) {
+pub(crate) async fn evict_and_destroy(cluster: &Cluster, node: &str) {
     let is_released = |cluster: &Cluster| {
         allow_witnesses(cluster);
         may_evict(cluster, node)
@@ -70,7 +70,7 @@ async fn evict_and_destroy(cluster: &Cluster, node: &str) {
 }
 
 /// Whether the pool on this node has a drain guard, in a budget that allows no eviction.
-fn is_guarded(cluster: &Cluster, node: &str) -> bool {
+pub(crate) fn is_guarded(cluster: &Cluster, node: &str) -> bool {
     let guard = cluster.sim.get::<Deployment>(NAMESPACE, &format!("{}-drain-guard", cluster.pool_on(node)));
     let Some(guard) = guard else { return false };
     let (template, budgets) = (guard.spec.template, cluster.sim.list::<PodDisruptionBudget>());
@@ -88,7 +88,7 @@ fn tolerates_karpenter(cluster: &Cluster, pool: &str) -> bool {
     pod.tolerations.iter().flatten().any(|one| one.key.as_deref() == Some("karpenter.sh/disrupted"))
 }
 
-async fn assert_replaced(cluster: &Cluster) {
+pub(crate) async fn assert_replaced(cluster: &Cluster) {
     cluster
         .until("only the successors remain", |c| hosts(c) == "new-node1 new-node2 new-node3" && are_healthy(c))
         .await;

@@ -34,11 +34,11 @@ pub(in crate::volumes) async fn ensure_routes(volume: &CStorVolume, context: &Co
     if pods.is_empty() {
         return Ok(());
     }
-    let mut ready: Vec<Endpoint> = pods.iter().filter_map(|pod| endpoint(pod, is_ipv6(volume))).collect();
-    ready.sort_by(|a, b| a.addresses.cmp(&b.addresses));
+    let mut ready: Vec<_> = pods.into_iter().filter_map(|pod| Some((endpoint(&pod, is_ipv6(volume))?, pod))).collect();
+    ready.sort_by(|(a, _), (b, _)| a.addresses.cmp(&b.addresses));
     let kept = current.each_ref().map(|found| {
         let old = found.as_ref()?.endpoints.as_ref()?.first()?;
-        ready.iter().position(|endpoint| endpoint.addresses == old.addresses)
+        ready.iter().position(|(endpoint, _)| endpoint.addresses == old.addresses)
     });
     let chosen = assign(kept, ready.len());
     for (index, port) in SERVICE_PORTS.into_iter().enumerate() {
