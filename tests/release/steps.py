@@ -36,6 +36,10 @@ def tiers() -> Iterator[Step]:
     )
     yield Step("mixed-versions", 90, "tests/mixed-versions.sh")
     yield Step("migration", 60, f"{INSTALL} --for migration && {DEV_BUILD} && tests/migration.sh")
+    # Debian 12's kernel, and the newest that Debian offers.
+    for suite in ("bookworm", "trixie-backports"):
+        tools = f"{INSTALL} --for system && {INSTALL} --for migration"
+        yield Step(f"stock-kernel-{suite}", 60, f"{tools} && {DEV_BUILD} && tests/stock-kernel.sh {suite}")
     yield Step("semver", 90, "tests/semver.sh")
 
 

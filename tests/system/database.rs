@@ -26,6 +26,7 @@ const ROWS: u32 = 2000;
 pub(crate) const TESTS: &[Test] = &[
     ("rows_that_were_not_flushed_are_missed", rows_that_were_not_flushed_are_missed),
     ("answered_rows_survive_kills_and_power_loss", answered_rows_survive_kills_and_power_loss),
+    ("the_check_for_a_rewind_tells_a_dropped_table", the_check_for_a_rewind_tells_a_dropped_table),
 ];
 
 /// A server that leaves its log to the page cache would lose nothing by `kill -9`, but by a loss of power; and the comparison
@@ -161,5 +162,27 @@ fn answered_rows_survive_kills_and_power_loss() -> TestResult {
     Disk::attach(&cluster.url(VOLUME))?.check(kind)?;
     cluster.stop()?;
     cluster.inspect_pools()?;
+    Ok(Outcome::Passed)
+}
+
+fn the_check_for_a_rewind_tells_a_dropped_table() -> TestResult {
+    skip_if!(mariadb::lacking().or_else(|| tools::missing(&["qemu-img", "mkfs.ext4", "debugfs"])));
+    let scratch = ballast_tests::scratch::directory()?;
+    let (root, image) = (scratch.path().join("root"), scratch.path().join("image"));
+    fs::create_dir(&root)?;
+    Server::install(&root.join("mysql"))?;
+    for (statements, verdict) in
+        [("CREATE DATABASE shop; CREATE TABLE shop.orders SELECT 1", 0), ("DROP TABLE shop.orders", 1)]
+    {
+        let server = Server::start(&root.join("mysql"), &[])?;
+        server.sql(statements)?;
+        server.stop()?;
+        let mut mkfs = process::bound(tools::find("mkfs.ext4").context("no mkfs.ext4")?);
+        process::run(mkfs.args(["-q", "-F", "-d"]).args([&root, &image]).arg("400M"), WAIT_TIMEOUT)?;
+        let mut check = process::bound(concat!(env!("CARGO_MANIFEST_DIR"), "/../examples/check-database.sh"));
+        check.args(["mysql", "mysql", "shop", "SELECT count(*) > 0 FROM orders"]).env("BALLAST_REWIND_URL", &image);
+        let output = process::run_any(&mut check, 4 * WAIT_TIMEOUT)?;
+        ensure!(output.status.code() == Some(verdict), "after {statements}: {output:?}");
+    }
     Ok(Outcome::Passed)
 }
