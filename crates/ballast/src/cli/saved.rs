@@ -63,7 +63,8 @@ fn to_arguments(values: &Values) -> Vec<String> {
 
 fn read(file: &Path) -> io::Result<Values> {
     match ballast_input::text::read(file, MAX_BYTES) {
-        Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => {
+        // The target of a link may be on a disk that is not mounted.
+        Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) && !file.is_symlink() => {
             Ok(Values::new())
         }
         text => Ok(serde_json::from_str(&text?)?),
@@ -184,6 +185,13 @@ mod tests {
         assert_eq!((up.chap, up.no_rebalance, up.read_only.len(), up.rules.io_wait), (None, false, 1, 120));
         start(dir.path(), "--reset all").unwrap();
         assert!(start(dir.path(), "").unwrap().settings.notes().is_empty());
+    }
+
+    #[test]
+    fn a_link_to_a_missing_file_is_not_taken_for_no_options() {
+        let dir = tempfile::tempdir().unwrap();
+        std::os::unix::fs::symlink("unmounted/settings.json", dir.path().join("settings.json")).unwrap();
+        assert!(start(dir.path(), "").unwrap_err().to_string().contains("--reset all"));
     }
 
     #[test]

@@ -1,5 +1,7 @@
 //! `ballast status`, `pool list`, `pool scrub`, `volume list`, `volume show` and `volume usage`.
 
+use std::time::Duration;
+
 use anyhow::bail;
 use ballast_local::cluster::pool_report;
 use ballast_local::datadir::DataDir;
@@ -13,6 +15,9 @@ use crate::hints;
 use crate::output::health::Health;
 use crate::output::rewind::{Status, note_wrong_clocks};
 use crate::output::{command, nvme, show, table};
+
+/// Monitoring systems usually give a check a minute.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(25);
 
 /// Requests the status from the running `ballast up`.
 pub(super) async fn report(dir: &DataDirArg) -> anyhow::Result<StatusReport> {
@@ -46,9 +51,10 @@ pub(super) async fn status(args: StatusArgs) -> anyhow::Result<()> {
 
 /// `ballast status --check`
 pub(super) async fn check(args: StatusArgs) -> anyhow::Result<()> {
-    let (health, problems) = match fetch(&args).await {
-        Ok(status) => Health::of(&status.report),
-        Err(error) => (Health::Offline, vec![error.to_string()]),
+    let (health, problems) = match tokio::time::timeout(CHECK_TIMEOUT, fetch(&args)).await {
+        Ok(Ok(status)) => Health::of(&status.report),
+        Ok(Err(error)) => (Health::Offline, vec![error.to_string()]),
+        Err(_) => (Health::Offline, vec![format!("Ballast has not responded for {} s", CHECK_TIMEOUT.as_secs())]),
     };
     let line =
         if problems.is_empty() { format!("{health:?}\n") } else { format!("{health:?}: {}\n", problems.join("; ")) };

@@ -59,6 +59,8 @@ fn in_local_zone(time: DateTime, abbreviation: &str, zone: &TimeZone) -> Option<
 /// Reads lower-case text whose words are separated by single spaces.
 pub(super) fn parse(text: &str, local_zone: impl FnOnce() -> Option<TimeZone>) -> Option<Timestamp> {
     let mut words: Vec<&str> = text.split(' ').map(|word| word.trim_matches([',', '(', ')', '[', ']'])).collect();
+    // Go appends the reading of its monotonic clock.
+    words.pop_if(|word| word.starts_with("m="));
     // Go and mail headers repeat the offset as an abbreviation.
     if let [.., number, name] = words[..]
         && number.starts_with(['+', '-'])
@@ -96,6 +98,7 @@ mod tests {
             "Sun, 01 Mar 2026 14:05:09 GMT",
             "Sun 2026-03-01 15:05:09 CET",
             "2026-03-01 14:05:09 +0000 UTC",
+            "2026-03-01 14:05:09 +0000 UTC m=+12.000034567",
             "2026-03-01 15:05:09.000 CET",
             "[01/Mar/2026:15:05:09 +0100]",
         ] {

@@ -30,7 +30,7 @@ pub struct RecordedHost {
     pub name: String,
     /// Where it connected from.
     pub address: IpAddr,
-    /// Whether the volume has had other contents since this attachment began.
+    /// Whether the volume has had other contents since this attachment began, or the one that it continues.
     pub is_outdated: bool,
 }
 
@@ -55,10 +55,10 @@ impl HostRecords {
 
     /// One entry for each attachment. `volume` is the one that has the name now.
     pub fn hosts(&self, volume: VolumeId) -> io::Result<Vec<RecordedHost>> {
-        let describe = |Record { attachment, is_outdated, .. }| RecordedHost {
-            name: attachment.host,
-            address: attachment.address,
-            is_outdated,
+        let describe = |record: Record| RecordedHost {
+            is_outdated: record.refuses(),
+            address: record.attachment.address,
+            name: record.attachment.host,
         };
         Ok(self.list(volume)?.into_iter().map(describe).collect())
     }
@@ -75,7 +75,7 @@ impl HostRecords {
     /// Forgets the outdated attachments of a host. Returns their number.
     pub fn readmit(&self, volume: VolumeId, host: &str) -> io::Result<usize> {
         let mut records = self.list(volume)?;
-        records.retain(|record| record.is_outdated && record.attachment.host.eq_ignore_ascii_case(host));
+        records.retain(|record| record.refuses() && record.attachment.host.eq_ignore_ascii_case(host));
         records.iter().try_for_each(|record| self.remove(record.id))?;
         if !records.is_empty() {
             self.sync()?;
@@ -190,5 +190,10 @@ mod tests {
         assert_eq!(outdated(volume), [true]);
         assert_eq!((records.readmit(volume, "b").unwrap(), records.readmit(volume, "A").unwrap()), (0, 1));
         assert!(outdated(volume).is_empty());
+
+        let route = Route::Nvme { portal: ([10, 0, 0, 2], 4420).into(), namespace: 2 };
+        records.add(3, &Attachment { host: "a".into(), address: [10, 0, 0, 1].into(), volume, route }, false).unwrap();
+        assert_eq!(outdated(volume), [true], "the host's I/O to namespace 1 still fails");
+        assert_eq!(records.readmit(volume, "a").unwrap(), 1);
     }
 }

@@ -36,6 +36,13 @@ pub(crate) struct Record {
     pub(crate) is_connected: bool,
 }
 
+impl Record {
+    /// Whether it shuts out an attachment: itself, or the earlier one that had the first namespace id.
+    pub(crate) fn refuses(&self) -> bool {
+        self.is_outdated || matches!(self.attachment.route, Route::Nvme { namespace, .. } if namespace != FIRST_NAMESPACE)
+    }
+}
+
 /// The terms of an iSCSI login.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Terms {
@@ -71,7 +78,7 @@ impl Attachment {
 fn candidates<'a>(records: &'a [Record], login: &'a Attachment) -> impl Iterator<Item = &'a Record> {
     records.iter().filter(move |record| {
         let old = &record.attachment;
-        !record.is_connected && login.has_random_isid() && old.has_random_isid() && old.is_of(&login.host)
+        login.has_random_isid() && old.has_random_isid() && old.is_of(&login.host)
     })
 }
 
@@ -79,14 +86,21 @@ pub(crate) fn terms(records: &[Record], login: &Attachment) -> Terms {
     if records.iter().any(|record| record.is_outdated && record.attachment.is_same_path(login)) {
         return Terms::Refused;
     }
-    let has_candidate = |is_outdated| candidates(records, login).any(|record| record.is_outdated == is_outdated);
+    let has_candidate = |is_outdated| {
+        candidates(records, login).any(|record| !record.is_connected && record.is_outdated == is_outdated)
+    };
     // A host that has attached afresh must still be able to reconnect.
     if has_candidate(true) && !has_candidate(false) { Terms::NewOnly } else { Terms::Open }
 }
 
 /// The record that a session continues, once it has proved to be a reconnect.
 pub(crate) fn predecessor(records: &[Record], login: &Attachment) -> Option<u64> {
-    candidates(records, login).filter(|record| !record.is_outdated).last().map(|record| record.id)
+    let current: Vec<&Record> = candidates(records, login).filter(|record| !record.is_outdated).collect();
+    match current[..] {
+        // The target may not have noticed yet that the earlier connection is dead.
+        [only] => Some(only.id),
+        _ => current.iter().rfind(|record| !record.is_connected).map(|record| record.id),
+    }
 }
 
 /// The namespace id for a new controller. All current paths of a host share it, and no outdated one has it.
@@ -103,10 +117,13 @@ pub(crate) fn namespace(records: &[Record], host: &str) -> u32 {
     highest(false).map_or(unused, |current| current.max(unused))
 }
 
-/// The records to delete once that of `login` is stored: those of its own path, and the oldest beyond the limit.
+/// The records to delete once that of `login` is stored: one of its own path, and the oldest beyond the limit. An NVMe
+/// host can have several controllers on a path, and the others may still return.
 pub(crate) fn replaced(records: &[Record], login: &Attachment) -> Vec<u64> {
     let ended = records.iter().filter(|record| !record.is_connected);
     let (mut own, others): (Vec<_>, Vec<_>) = ended.partition(|record| record.attachment.is_same_path(login));
+    own.sort_by_key(|record| record.is_outdated);
+    let others = [others, own.split_off(own.len().min(1))].concat();
     let excess = (records.len() - own.len() + 1).saturating_sub(MAX_RECORDS);
     // A host that floods the list loses its own records first.
     let (same_host, other_hosts): (Vec<_>, Vec<_>) =
@@ -157,7 +174,8 @@ mod tests {
         let (login, old) = (session("a", RANDOM, 9), outdated(1, session("a", RANDOM, 1)));
         let fresh = absent(2, session("a", RANDOM, 2));
         let records = [old.clone(), Record { is_connected: true, ..fresh.clone() }];
-        assert_eq!((terms(&records, &login), predecessor(&records, &login)), (Terms::NewOnly, None));
+        assert_eq!(terms(&records, &login), Terms::NewOnly);
+        assert_eq!(predecessor(&records[1..], &login), Some(2), "its connection may be dead");
         assert_eq!(terms(&records, &session("b", RANDOM, 9)), Terms::Open);
         let records = [old, fresh];
         assert_eq!((terms(&records, &login), predecessor(&records, &login)), (Terms::Open, Some(2)));
@@ -170,6 +188,9 @@ mod tests {
         let records = [outdated(1, path("a", 1, 1)), outdated(2, path("a", 2, 1))];
         assert_eq!((namespace(&records, "a"), namespace(&records, "b")), (2, 1));
         assert_eq!(replaced(&records, &path("a", 1, 2)), [1]);
+        let twins = [outdated(1, path("a", 1, 1)), outdated(2, path("a", 1, 1)), absent(3, path("a", 1, 2))];
+        assert_eq!(replaced(&twins[..2], &path("a", 1, 2)), [1], "the other controller may return");
+        assert_eq!(replaced(&twins[1..], &path("a", 1, 2)), [3]);
         assert_eq!(namespace(&[absent(3, path("a", 1, 2)), records[1].clone()], "a"), 2);
         assert_eq!(namespace(&[outdated(3, path("a", 1, 2)), records[1].clone()], "a"), 3);
     }

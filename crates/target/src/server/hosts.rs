@@ -45,7 +45,7 @@ pub(super) struct Visit {
 pub(super) enum Arrival {
     /// It read the capacity first, as every new attachment must.
     New,
-    /// It began with I/O, so it knows the disk from an earlier session.
+    /// It began with I/O, or ended without asking what the disk is, so it knows the disk from an earlier session.
     Reconnect,
 }
 
@@ -55,6 +55,16 @@ pub(super) struct ArrivalCheck {
     /// `None` once the arrival is known.
     report: Option<oneshot::Sender<Arrival>>,
     is_doubted: bool,
+    has_inquired: bool,
+}
+
+impl Drop for ArrivalCheck {
+    fn drop(&mut self) {
+        // An idle client that has reconnected sends nothing but its logout.
+        if let Some(report) = self.report.take_if(|_| !self.has_inquired && !self.is_doubted) {
+            _ = report.send(Arrival::Reconnect);
+        }
+    }
 }
 
 impl ArrivalCheck {
@@ -63,6 +73,7 @@ impl ArrivalCheck {
         if self.report.is_none() && !self.is_doubted {
             return true;
         }
+        self.has_inquired |= matches!(command, Command::Inquiry { .. } | Command::ReportLuns { .. });
         let is_io = io_bytes(command, &[]).is_some();
         let is_new = matches!(command, Command::ReadCapacity10 | Command::ReadCapacity16 { .. });
         if let Some(report) = self.report.take_if(|_| is_io || is_new) {
@@ -146,7 +157,7 @@ impl Visit {
     /// The check for an iSCSI session, and a future that records its result. That ends when the check is dropped.
     pub(super) fn check_arrival(self) -> (ArrivalCheck, impl Future<Output = Option<Self>>) {
         let (report, arrival) = oneshot::channel();
-        let check = ArrivalCheck { report: Some(report), is_doubted: self.is_doubted };
+        let check = ArrivalCheck { report: Some(report), is_doubted: self.is_doubted, has_inquired: false };
         let recorded = async move {
             let Ok(arrival) = arrival.await else { return Some(self) };
             let record = move || {

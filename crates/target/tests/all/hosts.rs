@@ -96,6 +96,18 @@ async fn a_logout_ends_an_attachment_and_those_that_it_continued() {
 }
 
 #[tokio::test]
+async fn an_idle_reconnect_continues_an_attachment_but_an_inquiry_does_not() {
+    let rig = Rig::start().await;
+    rig.lose(rig.attach(1).await).await;
+    let mut inquirer = Initiator::ready(rig.address, HOST, 2, "").await;
+    assert_eq!(inquirer.command(cdb(&[0x12, 0, 0, 0, 36]), &[], 36).await.status, 0);
+    inquirer.logout().await;
+    rig.expect_records(1, 0).await;
+    Initiator::ready(rig.address, HOST, 3, "").await.logout().await;
+    rig.expect_records(0, 0).await;
+}
+
+#[tokio::test]
 async fn a_logout_that_the_target_requested_does_not_end_an_attachment() {
     let rig = Rig::start().await;
     let mut initiator = rig.attach(1).await;
