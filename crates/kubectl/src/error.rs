@@ -80,4 +80,8 @@ pub enum Error {
     #[doc(hidden)]
     #[error("{0}")]
     Recovery(String),
+    /// A step of the self-test has failed.
+    #[doc(hidden)]
+    #[error("{0}")]
+    SelfTest(String),
 }

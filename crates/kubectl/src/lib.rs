@@ -38,6 +38,8 @@ mod salvage;
 #[cfg(feature = "kubernetes")]
 mod scope;
 #[cfg(feature = "kubernetes")]
+mod self_test;
+#[cfg(feature = "kubernetes")]
 mod session;
 #[cfg(feature = "kubernetes")]
 mod standby;
@@ -74,6 +76,9 @@ pub use revert::{Change, How};
 #[cfg(feature = "kubernetes")]
 #[doc(hidden)]
 pub use salvage::Salvage;
+#[cfg(feature = "kubernetes")]
+#[doc(hidden)]
+pub use self_test::SelfTest;
 #[cfg(feature = "kubernetes")]
 pub use session::Session;
 #[cfg(feature = "kubernetes")]

@@ -35,6 +35,11 @@ pub(crate) enum Error {
     Unlike,
     #[error("the source and the destination overlap")]
     Overlap,
+    #[error(
+        "write {number} was acknowledged, but its block holds {}",
+        .found.map_or_else(|| String::from("other data"), |found| format!("write {found}"))
+    )]
+    LostWrite { number: u64, found: Option<u64> },
 }
 
 impl Error {
@@ -50,7 +55,7 @@ impl Error {
                 _ => Cause::Other,
             },
             Self::TooSmall { .. } => Cause::Full,
-            Self::Differs { .. } => Cause::Mismatch,
+            Self::Differs { .. } | Self::LostWrite { .. } => Cause::Mismatch,
             _ => Cause::Other,
         }
     }

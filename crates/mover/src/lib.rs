@@ -1,10 +1,12 @@
-//! What runs in the pods of `kubectl ballast import` and `export`. It has no access to the Kubernetes API.
+//! What runs in the pods of `kubectl ballast import`, `export` and `self-test`. It has no access to the Kubernetes API.
 
 mod block;
 mod caveats;
 mod error;
 pub mod export;
 mod namespaces;
+#[doc(hidden)]
+pub mod probe;
 pub mod report;
 mod tree;
 mod workers;

@@ -57,6 +57,14 @@ pub fn successor<'a>(view: &'a View, target_node: &str, site: impl Fn(&str) -> O
     if local.iter().any(|replica| replica.id == leader) { None } else { local.first().copied() }
 }
 
+/// A replica to take over, if the volume is steady and its leader is in `pool`.
+#[doc(hidden)]
+pub fn successor_outside<'a>(view: &'a View, pool: &str) -> Option<&'a Replica> {
+    let leader = steady(view)?.leader;
+    view.replicas.iter().find(|replica| replica.id == leader && replica.pool == pool)?;
+    view.replicas.iter().find(|replica| replica.id != leader && !replica.is_witness())
+}
+
 /// Like [`successor`], but also spreads the leaders. `leaders` counts those of a pool.
 ///
 /// A volume that is `in_use` still follows its target. Any other transfer lowers the sum of the

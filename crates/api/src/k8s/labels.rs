@@ -96,6 +96,10 @@ pub const CLOSING: &str = "openebs.io/closing";
 /// removes the annotation when the pool responds.
 pub const LOST_SIDES: &str = "openebs.io/lost-sides";
 
+/// Annotation on a CStorVolume: the name of a pool that hands the volume's leadership to another replica. The
+/// self-test sets it. While it is set, the operator makes no other transfer.
+#[doc(hidden)]
+pub const LEADER_AVOIDS: &str = "openebs.io/leader-avoids";
 /// Annotation on a VolumeSnapshot: the past second that it shows, in RFC 3339.
 pub const SNAPSHOT_TIME: &str = "openebs.io/snapshot-time";
 /// Annotation on a CStorVolume: the `namespace/name` of the VolumeRevert that holds it. It is set only

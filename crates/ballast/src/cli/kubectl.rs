@@ -44,6 +44,8 @@ pub(crate) enum KubectlCommand {
     Adopt(ballast_kubectl::Adopt),
     /// Restart a volume from one replica after it lost its quorum or forked (last resort; may lose writes)
     Salvage(ballast_kubectl::Salvage),
+    /// Test a scratch volume through restarts, a snapshot and an expansion, and measure its latency
+    SelfTest(ballast_kubectl::SelfTest),
     /// Serve a read-only web dashboard for the cluster
     Dashboard(ListenArg),
 }

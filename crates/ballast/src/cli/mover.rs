@@ -1,4 +1,4 @@
-//! Arguments of `ballast mover`, which the pods of `kubectl ballast import` and `export` run.
+//! Arguments of `ballast mover`, which the pods of `kubectl ballast import`, `export` and `self-test` run.
 
 use std::path::PathBuf;
 
@@ -27,6 +27,15 @@ pub(crate) enum MoverCommand {
     Verify(Volumes),
     /// Copy a volume into a backup repository or back, or compare the two
     Export(super::export::ExportTaskArgs),
+    /// Write and check a file for the self-test, until its file system has grown by half
+    Probe {
+        /// Directory of the file
+        #[arg(long, value_name = "PATH")]
+        directory: PathBuf,
+        /// Only check that a copy of the file has at least this many writes, and no gap
+        #[arg(long, value_name = "WRITES")]
+        check: Option<u64>,
+    },
 }
 
 #[derive(Debug, Args)]

@@ -64,7 +64,9 @@ fn to_arguments(values: &Values) -> Vec<String> {
 fn read(file: &Path) -> io::Result<Values> {
     match ballast_input::text::read(file, MAX_BYTES) {
         // The target of a link may be on a disk that is not mounted.
-        Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) && !file.is_symlink() => {
+        Err(error)
+            if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) && !file.is_symlink() =>
+        {
             Ok(Values::new())
         }
         text => Ok(serde_json::from_str(&text?)?),

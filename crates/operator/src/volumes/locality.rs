@@ -30,6 +30,15 @@ pub(super) async fn improve(volume: &CStorVolume, view: &View, is_idle: bool, in
     let (name, now) = (volume.name_any(), Instant::now());
     let serving = leader::steady(view).filter(|_| is_idle && view.replicas.len() > 1);
     context.transfers.with(&name, |schedule| schedule.record_use(now, in_use));
+    if let Some(avoided) = volume.annotations().get(labels::LEADER_AVOIDS) {
+        let successor = leader::successor_outside(view, avoided).filter(|_| is_idle);
+        if let Some(successor) = successor
+            && let Err(error) = transfer(volume, view, successor, context).await
+        {
+            tracing::info!(volume = name, %error, "cannot move the leader; will retry later");
+        }
+        return;
+    }
     if !context.transfers.with(&name, |schedule| schedule.is_due(now, serving)) {
         return;
     }

@@ -181,7 +181,7 @@ pub(super) async fn reconcile(volume: Arc<CStorVolume>, context: Arc<Context>) -
     if verdict.shortage.is_some() && next.step.is_some() && next.waiting.is_none() {
         notes.insert(0, String::from("automatic repair is in progress"));
     }
-    needs_poll |= verdict.kept.is_some();
+    needs_poll |= verdict.kept.is_some() || volume.annotations().contains_key(labels::LEADER_AVOIDS);
     let is_redundant = formed && verdict.redundancy.is_some() && verdict.shortage.is_none();
     context.exposure.record(&volume.name_any(), is_redundant, members.needed_pools(in_use));
     update_status(&volumes, &volume, &old, &members, (&verdict, &notes), (obstacle, local), &context).await?;

@@ -48,3 +48,28 @@ async fn the_leader_moves_to_the_targets_node_once_the_pools_allow_it() {
     assert_eq!(cluster.data_plane.violations(), [""; 0]);
     operator.stop().await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn the_leader_leaves_the_pool_that_it_must_avoid_and_then_stays() {
+    let mut cluster = Cluster::new(1, 3);
+    let operator = cluster.start();
+    cluster.claim("cstor-pool", 3);
+    cluster.until_pools(3).await;
+    cluster.volume("pvc-1", 3);
+    cluster.until("the volume is healthy", |c| c.phase("pvc-1") == "Healthy").await;
+    let first = leader(&cluster).unwrap();
+    let avoid = |volume: &mut CStorVolume| {
+        volume.annotations_mut().insert(labels::LEADER_AVOIDS.to_owned(), first.clone());
+    };
+    assert!(cluster.sim.edit(NAMESPACE, "pvc-1", avoid).unwrap());
+
+    sleep(Duration::from_secs(30)).await;
+    assert_eq!(leader(&cluster).as_ref(), Some(&first), "an old pool cannot transfer");
+    cluster.pools().iter().for_each(|pool| cluster.data_plane.upgrade(&pool.name_any()));
+    cluster.until("another pool leads", |c| leader(c).is_some_and(|pool| pool != first)).await;
+    let second = leader(&cluster);
+    sleep(Duration::from_secs(1200)).await;
+    assert_eq!(leader(&cluster), second);
+    assert_eq!(cluster.data_plane.violations(), [""; 0]);
+    operator.stop().await;
+}

@@ -39,7 +39,8 @@ pub(crate) struct Record {
 impl Record {
     /// Whether it shuts out an attachment: itself, or the earlier one that had the first namespace id.
     pub(crate) fn refuses(&self) -> bool {
-        self.is_outdated || matches!(self.attachment.route, Route::Nvme { namespace, .. } if namespace != FIRST_NAMESPACE)
+        self.is_outdated
+            || matches!(self.attachment.route, Route::Nvme { namespace, .. } if namespace != FIRST_NAMESPACE)
     }
 }
 

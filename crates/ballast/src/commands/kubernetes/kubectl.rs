@@ -10,6 +10,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::cli::confirm;
 use crate::cli::kubectl::{KubectlArgs, KubectlCommand};
+use crate::commands::StopSignals;
 use crate::output::{progress, try_print};
 
 /// Each refresh of the dashboard makes about 15 list requests.
@@ -42,6 +43,10 @@ async fn execute(args: KubectlArgs) -> anyhow::Result<()> {
         KubectlCommand::Salvage(salvage) => {
             let agrees = |question: &str| confirm::is_interactive() && confirm::agrees(question).unwrap_or(false);
             show(salvage.run(&args.options, &progress, &agrees).await?, "").map(drop)
+        }
+        KubectlCommand::SelfTest(test) => {
+            let mut signals = StopSignals::new()?;
+            show(test.run(&args.options, &progress, async || _ = signals.next().await).await?, "").map(drop)
         }
         KubectlCommand::Dashboard(address) => {
             serve(&Session::connect(&args.options).await?, Dashboard::bind(address.listen)?).await

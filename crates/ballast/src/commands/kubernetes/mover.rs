@@ -4,7 +4,7 @@ use std::io::Write as _;
 use std::path::Path;
 
 use ballast_mover::report::{Failure, Reporter, write_outcome};
-use ballast_mover::{Caveats, export};
+use ballast_mover::{Caveats, export, probe};
 use serde::{Deserialize as _, Serialize};
 
 use crate::cli::mover::{MoverArgs, MoverCommand};
@@ -23,6 +23,10 @@ pub(super) fn run(args: MoverArgs) -> anyhow::Result<()> {
                 warn(&tree.caveats);
             }
             finish(&args.outcome, outcome)
+        }
+        MoverCommand::Probe { directory, check: None } => finish(&args.outcome, probe::write(&directory, &reporter)),
+        MoverCommand::Probe { directory, check: Some(writes) } => {
+            finish(&args.outcome, probe::check(&directory, writes))
         }
         MoverCommand::Verify(volumes) => {
             finish(&args.outcome, ballast_mover::verify(&volumes.source, &volumes.destination, &reporter))
