@@ -274,7 +274,10 @@ fn backup_text() -> String {
         "status": {
             "phase": "Active",
             "nextScheduleTime": "1970-01-01T11:00:00Z",
-            "continuous": {"instant": "1970-01-01T09:59:00Z"},
+            "continuous": {
+                "instant": "1970-01-01T09:59:00Z",
+                "uploads": [{"claims": ["data"], "snapshotBytes": 4096, "traffic": {"puts": 3, "uploadedBytes": 900}}],
+            },
         },
     })]);
     let standby = |name: &str, status: Value| {
@@ -284,7 +287,7 @@ fn backup_text() -> String {
     let time = "1970-01-01T09:00:00.250Z";
     let standbys = objects([
         standby("stale", json!({"phase": "Following", "instant": time, "earliestTime": time, "lagSeconds": 5})),
-        standby("empty", json!({"earliestTime": time})),
+        standby("empty", json!({"earliestTime": time, "traffic": {"gets": 7}})),
         standby("done", json!({"phase": "Promoted", "instant": time})),
     ]);
     let restores = [Arc::new(ballast_api::k8s::backup::extended::VolumeRestore::new("r", Default::default()))];
@@ -349,6 +352,14 @@ fn a_window_counts_only_its_available_seconds() {
     let values = names.map(|name| value(&text, &format!("ballast_rewind_{name}"), &["db"]));
     assert_eq!(values, [11.0, 10.0, 7.0, 1.0, 1.0, 1.0].map(Some));
     assert_eq!(value(&text, "ballast_pool_clock_offset_seconds", &[]), Some(-2.5));
+}
+
+#[test]
+fn both_sites_count_their_traffic() {
+    let text = backup_text();
+    assert_eq!(value(&text, "ballast_schedule_requests_total", &["put"]), Some(3.0));
+    assert_eq!(value(&text, "ballast_schedule_transferred_bytes_total", &["upload"]), Some(900.0));
+    assert_eq!(value(&text, "ballast_standby_requests_total", &["empty", "get"]), Some(7.0));
 }
 
 #[test]

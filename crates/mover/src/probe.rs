@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use rustix::fs::{OFlags, fstatvfs};
 use serde::{Deserialize, Serialize};
-use twox_hash::XxHash64;
+use twox_hash::XxHash3_64;
 
 use crate::error::{Context as _, Error, Result};
 use crate::report::{Failure, Progress, Reporter};
@@ -87,7 +87,8 @@ impl Block {
     fn of(number: u64) -> Self {
         let mut block = Self([0; BLOCK]);
         for (index, word) in block.0.as_chunks_mut::<8>().0.iter_mut().enumerate() {
-            *word = if index == 0 { number } else { XxHash64::oneshot(number, &index.to_le_bytes()) }.to_le_bytes();
+            *word = if index == 0 { number } else { XxHash3_64::oneshot_with_seed(number, &index.to_le_bytes()) }
+                .to_le_bytes();
         }
         block
     }
