@@ -245,7 +245,7 @@ for step in all_steps(): results.record(step, "passed", 1)'
   repeats() { git reset --quiet --hard passed && change "$1" && leaves "$2"; } # file names
   repeats docs/reference/metrics.md "$always manual-crate-tests manual-metrics"
   repeats README.md "$always scenario-14-csi-manual"
-  repeats tests/k8s/scenarios/22-csi-fencing.sh "$always scenario-22-csi-fencing nvme-scenario-22"
+  repeats tests/k8s/scenarios/22-csi-fencing.sh "$always scenario-22-csi-fencing nvme-scenario-22 nvme-secret-nqn-scenario-22"
   git reset --quiet --hard passed
   for page in $(git ls-files docs '*.md'); do echo >>"$page"; done
   commit
