@@ -5,8 +5,7 @@ mod caveats;
 mod error;
 pub mod export;
 mod namespaces;
-#[doc(hidden)]
-pub mod probe;
+mod probe;
 pub mod report;
 mod tree;
 mod workers;
@@ -19,6 +18,12 @@ use serde::{Deserialize, Serialize};
 pub use crate::caveats::Caveats;
 use crate::error::{Context as _, Error};
 use crate::report::{Failure, Reporter};
+
+/// For the self-test.
+#[doc(hidden)]
+pub mod internal {
+    pub use crate::probe::{Latency, Written, acknowledged, check as check_probe, write as write_probe};
+}
 
 /// Names at the root of a file system that belong to the volume, not to its user. They are never copied,
 /// compared or deleted.

@@ -38,7 +38,7 @@ pub struct Latency {
     pub p99_us: u64,
 }
 
-/// The outcome of [`write`].
+/// The outcome of [`write()`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Written {
     /// The number of writes. Each was read back.

@@ -34,10 +34,12 @@ is_killed() {
   timeout --signal KILL 10 kubectl ballast self-test --class "$NS" --node nowhere
   [ -n "$(leftovers)" ]
 }
-# The target's pod and epoch, and the pools' pods with their restarts.
+# The containers of its target and of the pools.
 bystander_processes() {
-  target_of bystander && volume_status bystander epoch &&
-    kubectl -n "$SPACE" get pods -l app=cstor-pool -o 'jsonpath={.items[*].status.containerStatuses[*].containerID}'
+  local selector
+  for selector in "openebs.io/persistent-volume=$(volume_of bystander)" app=cstor-pool; do
+    kubectl -n "$SPACE" get pods -l "$selector" -o json | jq -er '.items[].status.containerStatuses[].containerID' || return 1
+  done
 }
 
 csi_begin csi-self-test

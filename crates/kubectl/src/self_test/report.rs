@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use ballast_input::fold;
-use ballast_mover::probe::{Latency, Written};
+use ballast_mover::internal::{Latency, Written};
 use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::api::storage::v1::StorageClass;
 use serde::Serialize;

@@ -4,7 +4,7 @@ use ballast_api::k8s::CStorVolume;
 use ballast_api::k8s::labels::{LEADER_AVOIDS, PERSISTENT_VOLUME, TARGET};
 use ballast_api::k8s::volume::CStorVolumeStatus;
 use ballast_kubeutil::decode::from_value;
-use ballast_mover::probe::acknowledged;
+use ballast_mover::internal::acknowledged;
 use k8s_openapi::api::core::v1::{Node, PersistentVolumeClaim, Pod};
 use kube::{Api, ResourceExt as _};
 use serde_json::{Value, json};
@@ -99,9 +99,16 @@ impl Volume<'_> {
         let before = self.until_healthy("is not healthy", |_| true).await?.status.unwrap_or_default().epoch;
         let pods = cluster.within::<Pod>(&self.scratch.ballast_namespace);
         let selector = format!("{TARGET}=cstor-target,{PERSISTENT_VOLUME}={}", self.name);
-        for pod in cluster.list(&pods, &selector, |_| true).await? {
-            cluster.delete(&pods, &pod).await?;
+        let old = cluster.list(&pods, &selector, |_| true).await?;
+        for pod in &old {
+            cluster.delete(&pods, pod).await?;
         }
+        // The epoch alone proves nothing, because a change of leader raises it too.
+        let are_gone = async || {
+            let left = cluster.list(&pods, &selector, |pod| old.iter().any(|old| old.uid() == pod.uid())).await?;
+            Ok(left.is_empty().then_some(()).ok_or_else(|| String::from("the old target has not stopped")))
+        };
+        self.scratch.wait(are_gone).await?;
         self.until_healthy("has no new target", |status| status.epoch > before).await.map(|_| None)
     }
 

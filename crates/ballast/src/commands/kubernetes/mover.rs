@@ -3,8 +3,9 @@
 use std::io::Write as _;
 use std::path::Path;
 
+use ballast_mover::internal::{check_probe, write_probe};
 use ballast_mover::report::{Failure, Reporter, write_outcome};
-use ballast_mover::{Caveats, export, probe};
+use ballast_mover::{Caveats, export};
 use serde::{Deserialize as _, Serialize};
 
 use crate::cli::mover::{MoverArgs, MoverCommand};
@@ -24,9 +25,9 @@ pub(super) fn run(args: MoverArgs) -> anyhow::Result<()> {
             }
             finish(&args.outcome, outcome)
         }
-        MoverCommand::Probe { directory, check: None } => finish(&args.outcome, probe::write(&directory, &reporter)),
+        MoverCommand::Probe { directory, check: None } => finish(&args.outcome, write_probe(&directory, &reporter)),
         MoverCommand::Probe { directory, check: Some(writes) } => {
-            finish(&args.outcome, probe::check(&directory, writes))
+            finish(&args.outcome, check_probe(&directory, writes))
         }
         MoverCommand::Verify(volumes) => {
             finish(&args.outcome, ballast_mover::verify(&volumes.source, &volumes.destination, &reporter))
