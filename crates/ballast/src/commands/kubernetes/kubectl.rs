@@ -11,7 +11,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 use crate::cli::confirm;
 use crate::cli::kubectl::{KubectlArgs, KubectlCommand};
 use crate::commands::StopSignals;
-use crate::output::{progress, try_print};
+use crate::output::{Format, progress, try_print};
 
 /// Each refresh of the dashboard makes about 15 list requests.
 const REFRESH: Duration = Duration::from_secs(2);
@@ -23,6 +23,8 @@ pub(super) fn run(args: KubectlArgs) -> anyhow::Result<()> {
 }
 
 async fn execute(args: KubectlArgs) -> anyhow::Result<()> {
+    let format = if args.options.output == ballast_kubectl::Format::Json { Format::Json } else { Format::Table };
+    let progress = |line: &str| format.message(line);
     match args.command {
         KubectlCommand::Read(command) => read(&Session::connect(&args.options).await?, &command).await,
         KubectlCommand::Change(change) => show(change.run(&args.options, &progress).await?, "").map(drop),
