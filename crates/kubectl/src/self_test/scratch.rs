@@ -10,7 +10,7 @@ use ballast_api::k8s::labels::PVC_NAMESPACE;
 use ballast_kubeutil::decode::from_value;
 use ballast_overview::kubernetes::DRIVER;
 use k8s_openapi::NamespaceResourceScope;
-use k8s_openapi::api::core::v1::{Namespace, Pod, Secret, ServiceAccount};
+use k8s_openapi::api::core::v1::{Namespace, PersistentVolumeClaim, Pod, Secret, ServiceAccount};
 use k8s_openapi::api::storage::v1::StorageClass;
 use kube::api::{ApiResource, DynamicObject, GroupVersionKind, PostParams};
 use kube::{Api, Resource as _, ResourceExt as _};
@@ -23,6 +23,7 @@ use crate::args::Options;
 use crate::error::Error;
 use crate::mover::cluster::{Cluster, Object, POLL, unless};
 use crate::mover::pod::{Mount, Mover, PodArgs};
+use crate::mover::state::warning;
 
 const DIRECTORY: &str = "/data";
 /// More than a test has. The pods of a killed command end after this many time limits.
@@ -112,6 +113,10 @@ impl Scratch {
     /// Creates a PVC, and a pod of the same name that runs `ballast mover probe` on it.
     pub(super) async fn start(&self, name: &str, snapshot: Option<&str>, flags: &[String]) -> Result<(), Error> {
         self.cluster.create(&self.api(), &objects::claim(name, &self.name, snapshot)?, false).await?;
+        // The scheduler can miss the binding, and then tries a pod again only after five minutes.
+        if self.class.volume_binding_mode.as_deref() != Some("WaitForFirstConsumer") {
+            self.wait(async || self.binding(name).await).await?;
+        }
         let args = [&["probe", "--directory", DIRECTORY].map(String::from), flags].concat();
         let mounts = [Mount { claim: name, path: DIRECTORY, block: false, read_only: false }];
         let (image, options) = (&self.image, &self.pod_options);
@@ -121,6 +126,16 @@ impl Scratch {
             spec.active_deadline_seconds = (self.timeout * MAX_WAITS).as_secs().try_into().ok();
         }
         self.cluster.create(&self.api(), &pod, false).await
+    }
+
+    async fn binding(&self, name: &str) -> Result<Poll<()>, Error> {
+        let claim: PersistentVolumeClaim = self.get(&self.api(), name).await?;
+        if claim.status.as_ref().is_some_and(|status| status.phase.as_deref() == Some("Bound")) {
+            return Ok(Ok(()));
+        }
+        let why =
+            warning(&self.cluster, &claim).await.unwrap_or_else(|| String::from("is the CSI controller running?"));
+        Ok(Err(format!("PVC {name} is not bound: {why}")))
     }
 
     /// Requests a snapshot of a PVC. Returns false if the cluster has no API for snapshots.
