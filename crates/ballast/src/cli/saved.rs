@@ -89,7 +89,7 @@ pub(crate) fn restore(cli: Cli, mut line: Vec<OsString>) -> anyhow::Result<Cli> 
     let Command::Up(up) = &cli.command else { return Ok(cli) };
     let file = up.dir.data_dir.join("settings.json");
     let unusable = |error: &dyn std::fmt::Display| {
-        anyhow!("the saved options in {} cannot be used: {error}\nto give them anew, add --reset all", file.display())
+        anyhow!("the saved options in {} cannot be used: {error}\nto replace them, add --reset all", file.display())
     };
     let is_reset = |name: &str| up.reset.iter().any(|reset| reset == name || reset == ALL);
     let stored = match read(&file) {
