@@ -1,5 +1,5 @@
 # The main image: docker build -f Containerfile -t ballast:0.3.0 .    (image/README.md)
-ARG RUST=1.95.0
+ARG RUST=1.100.1
 FROM docker.io/library/rust:${RUST}-bookworm AS build
 RUN apt-get update && apt-get install -y --no-install-recommends cryptsetup-bin dmsetup e2fsprogs smartmontools xfsprogs
 WORKDIR /src

@@ -45,10 +45,12 @@ quietly() { "$@" >>"$dir/commands.log" 2>&1; }
 url() { echo "iscsi://$ADDRESS:${PORT[$1]}/iqn.2016-09.com.openebs.cstor:disk/0"; } # site
 load() { "$TOOLS/iobench" --unique --url "$(url "$1")" "${@:2}"; }        # site option...
 is_up() { at "$1" status --output json | jq -e '[.pools[].state == "Online", .volumes[].state == "Healthy"] | any and all'; }
+has_pools() { at "$1" status --output json | jq -e --argjson count "$2" '.pools | length == $count'; } # site count
 
 start() { # site replicas pool-MiB
   spawn "$1" "$ballast" up --data-dir "$dir/$1" --pools "$2" --replicas "$2" --pool-size "$3Mi" --cache 512Mi \
     --portal "$ADDRESS:${PORT[$1]}"
+  wait_for 120 has_pools "$1" "$2"
   wait_for 120 is_up "$1"
 }
 

@@ -17,12 +17,15 @@ source scripts/conda.sh
 PATH=$PWD/target/tools:$PATH:/usr/local/go/bin
 
 RUST_NEEDED=$(sed -n 's/^channel = "\(.*\)"$/\1/p' rust-toolchain.toml)
-readonly RUST_NEEDED
+PYTHON_NEEDED=$(<.python-version)
+readonly RUST_NEEDED PYTHON_NEEDED
+readonly GCC_NEEDED=16
+readonly NODE_NEEDED=26
 readonly SEMVER_CHECKS=0.51.0
-readonly RATTLER=0.30.0
-readonly RUFF=0.16.9
-readonly AZURITE=3.35.0
-readonly ESLINT=9.39.1
+readonly RATTLER=0.30.2
+readonly RUFF=0.17.8
+readonly AZURITE=3.38.0
+readonly ESLINT=10.17.0
 readonly KUBERNETES_VALIDATE=1.37.0
 # This release ignores If-None-Match, which the tests must survive.
 readonly MINIO=2024.02.06.21.36.22
@@ -66,7 +69,7 @@ readonly PEERS="fio:fio tgtd:tgt ps:procps"
 readonly KERNEL="linux.uml:user-mode-linux iscsid:open-iscsi mkfs.ext4:e2fsprogs mkfs.xfs:xfsprogs modprobe:kmod
   multipath:multipath-tools
   udevadm:udev ip:iproute2 ethtool:ethtool busybox:busybox-static strace:strace
-  nvme:nvme-cli make:make flex:flex bison:bison bc:bc"
+  nvme:nvme-cli gcc-12:gcc-12 make:make flex:flex bison:bison bc:bc"
 # A volume as a mounted file system without the kernel's initiator, and a database on it. The server's package without "-core"
 # would start one for the whole machine.
 readonly MOUNTED="nbdfuse:libnbd-bin losetup:mount mariadbd:mariadb-server-core mariadb:mariadb-client-core sysbench:sysbench"
@@ -202,6 +205,7 @@ from_conda() { # package program...
   done
   hash -r
 }
+is_at_least() { [ "$(printf '%s\n' "$1" "$2" | sort -V | head -n 1)" = "$2" ]; } # version minimum
 install_program() { have "$2" || from_conda "$@"; } # package program
 
 install_rustup() {
@@ -222,9 +226,29 @@ install_rust() {
   have cargo || install_rustup ||
     from_conda "rust=$RUST_NEEDED" cargo rustc rustdoc rustfmt cargo-fmt cargo-clippy clippy-driver || return 1
   version=$(cargo --version | cut -d' ' -f2)
-  [ "$(printf '%s\n' "$RUST_NEEDED" "${version%%-*}" | sort -V | head -n 1)" = "$RUST_NEEDED" ] && return 0
+  is_at_least "${version%%-*}" "$RUST_NEEDED" && return 0
   say "cargo is $version; Ballast needs $RUST_NEEDED or newer. Try: rustup update stable"
   return 1
+}
+
+install_python() {
+  is_at_least "$(python3 -c 'import platform; print(platform.python_version())' 2>/dev/null)" "$PYTHON_NEEDED" ||
+    from_conda "python=$PYTHON_NEEDED" python3
+}
+
+# The C programs of the tests link Debian's libraries, so conda-forge's compiler gets this machine as its system root.
+install_gcc() {
+  local home=$PWD/target/tools/conda/gcc platform=linux-64
+  is_at_least "$(gcc -dumpfullversion 2>/dev/null)" "$GCC_NEEDED" && return 0
+  [ "$(uname -m)" = x86_64 ] || platform=linux-$(uname -m)
+  install_conda_client || return 1
+  say "installing GCC $GCC_NEEDED from conda-forge"
+  conda_create "$home" "gcc_impl_$platform=$GCC_NEEDED" || return 1
+  cat >target/tools/gcc <<END
+#!/bin/sh
+exec "$home/bin/$(uname -m)-conda-linux-gnu-gcc" --sysroot=/ "\$@"
+END
+  chmod +x target/tools/gcc && hash -r
 }
 
 install_rust_target() {
@@ -255,7 +279,8 @@ install_ruff() {
 }
 from_npm() { # package version program
   "target/tools/$3" --version >/dev/null 2>&1 && return 0
-  { have npm && have node; } || from_conda 'nodejs>=20' node npm || return 1
+  { have npm && is_at_least "$(node --print process.versions.node 2>/dev/null)" "$NODE_NEEDED"; } ||
+    from_conda "nodejs>=$NODE_NEEDED" node npm || return 1
   say "installing $1 $2 from npm"
   npm install --loglevel error --no-audit --no-fund --ignore-scripts --prefix "target/tools/$1-package" "$1@$2" >/dev/null &&
     ln -sf "$1-package/node_modules/.bin/$3" "target/tools/$3"
@@ -276,7 +301,8 @@ install_semver_checks() {
 }
 
 go_is_recent() { go -C tests/k8s/tools/csi list -m >/dev/null 2>&1; }
-install_go() { go_is_recent || { from_conda go-nocgo=1.26 go && go_is_recent; }; }
+# An older Go downloads the toolchain that the modules require.
+install_go() { go_is_recent || { from_conda 'go-nocgo>=1.26' go && go_is_recent; }; }
 install_conda_client() { conda_client >/dev/null || pip_install "$RATTLER_ENV" "py-rattler==$RATTLER"; }
 
 failures=()
@@ -290,13 +316,15 @@ need() { # what part command...
 install_packages
 mkdir -p target/tools
 case $purpose in run | test | k8s | semver | package | arm64) need "Rust $RUST_NEEDED (https://rustup.rs)" '' install_rust ;; esac
+case $purpose in run | semver | package) ;; *) need "Python $PYTHON_NEEDED" '' install_python ;; esac
+case $purpose in test | bench | bench-all) need "GCC $GCC_NEEDED" '' install_gcc ;; esac
 if is_cross_build; then need "the Rust target $machine-unknown-linux-gnu, which needs rustup" '' install_rust_target; fi
 case $purpose in test | migration | bench-all | arm64) need "qemu-img with its iSCSI driver" iscsi install_qemu ;; esac
 case $purpose in test | package | arm64) need helm chart install_program kubernetes-helm=4 helm ;; esac
 case $purpose in
   test | k8s)
     need "a conda client" cluster install_conda_client
-    need "Go 1.26" cluster install_go
+    need "Go 1.27" cluster install_go
     need SeaweedFS s3 install_program seaweedfs weed
     [ "$tier" = lint ] || need Prometheus monitoring install_program prometheus prometheus
     ;;

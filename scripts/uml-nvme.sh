@@ -13,6 +13,8 @@ shopt -s inherit_errexit
 readonly CACHE=${XDG_CACHE_HOME:-$HOME/.cache}/ballast-uml-nvme
 if [ "${NVME_AUTH:-yes}" = no ]; then readonly AUTH=-d; else readonly AUTH=-e; fi
 readonly OPTIONS=(-m NVME_TCP -e NVME_MULTIPATH "$AUTH" NVME_AUTH -m NVME_TARGET -m NVME_TARGET_TCP -e NVME_TARGET_AUTH)
+# Modules need the compiler that built their kernel.
+readonly COMPILER=gcc-12
 readonly MODULES=(common/nvme-common.ko host/nvme-{core,fabrics,tcp}.ko target/nvmet{,-tcp}.ko)
 # What `modules_prepare` and the modules read. The whole tree takes over a gigabyte.
 readonly SOURCES=('*Kconfig*' Makefile Kbuild arch/um arch/x86 drivers/nvme include kernel scripts security/selinux/include
@@ -32,9 +34,9 @@ version=${BASH_REMATCH[1]} source=linux-source-${BASH_REMATCH[2]}
 directory=$CACHE/$version-$(sha256sum <<<"$package ${OPTIONS[*]} ${MODULES[*]}" | cut -c 1-12)
 
 build() {
-  local program
-  for program in make gcc flex bison bc xz; do
-    command -v $program >/dev/null || die "$program is not installed (scripts/install-tools.sh)"
+  local program make=(make ARCH=um "CC=$COMPILER" "HOSTCC=$COMPILER")
+  for program in make $COMPILER flex bison bc xz; do
+    command -v "$program" >/dev/null || die "$program is not installed (scripts/install-tools.sh)"
   done
   echo "uml-nvme: building the NVMe modules of Linux $version"
   rm -rf "$CACHE/build"
@@ -49,7 +51,7 @@ build() {
   cd "$source"
   scripts/config "${OPTIONS[@]}"
   # Without the kernel's Module.symvers, modpost takes each of its symbols for undefined.
-  { make ARCH=um olddefconfig modules_prepare && make -j"$(nproc)" ARCH=um M=drivers/nvme KBUILD_MODPOST_WARN=1 modules; } \
+  { "${make[@]}" olddefconfig modules_prepare && "${make[@]}" -j"$(nproc)" M=drivers/nvme KBUILD_MODPOST_WARN=1 modules; } \
     >../log 2>&1 || { tail -n 30 ../log; die "the build failed"; }
   cp "${MODULES[@]/#/drivers/nvme/}" ../modules
   mv ../modules "$directory"

@@ -11,7 +11,7 @@ PATH=$PATH:$PWD/target/tools
 readonly CHART=charts/ballast
 readonly PYTHON=target/tools/kubernetes-validate/bin/python
 # The oldest and the newest Kubernetes whose schemas the manifests are held against.
-readonly KUBERNETES="1.25 1.36"
+readonly KUBERNETES="1.25 1.37"
 readonly SNAPSHOT_API=--api-versions=snapshot.storage.k8s.io/v1
 readonly OPENSHIFT_API=--api-versions=security.openshift.io/v1
 

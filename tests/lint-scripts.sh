@@ -30,7 +30,8 @@ done < <(find .ci benches charts crates examples image scripts tests -type f \
   grep -vxFf tests/lint-exempt.txt | sort)
 
 lint shellcheck --external-sources "${shell[@]}"
-[ ${#python[@]} = 0 ] || lint ruff check --quiet --no-cache --isolated --select E4,E7,E9,F,B,ANN "${python[@]}"
+[ ${#python[@]} = 0 ] || lint ruff check --quiet --no-cache --isolated --target-version "py$(tr -d . <.python-version)" \
+  --select E4,E7,E9,F,B,ANN,UP "${python[@]}"
 [ ${#javascript[@]} = 0 ] || lint eslint --config tests/eslint.config.mjs --max-warnings 0 "${javascript[@]}"
 
 result=ok

@@ -18,7 +18,7 @@ build_tool() { # name gcc-argument...
   local tool=$TOOLS/$1 source stale=
   shift
   for source in "$@" tests/tools/*.h; do [[ $source == -* || $tool -nt $source ]] || stale=1; done
-  [ -z "$stale" ] || { gcc -std=gnu11 -O2 -o "$tool.$$" "$@" && mv "$tool.$$" "$tool"; }
+  [ -z "$stale" ] || { PATH=$PWD/target/tools:$PATH gcc -std=gnu23 -O2 -o "$tool.$$" "$@" && mv "$tool.$$" "$tool"; }
 }
 
 build_load() { build_tool "$1" tests/tools/{"$1",initiator,iscsi,nvme,nvme_queue}.c -liscsi; } # name

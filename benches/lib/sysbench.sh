@@ -52,7 +52,8 @@ mount_volume() {
   : >"$dir/unit"
   spawn nbdfuse nbdfuse "$dir/unit" "nbd+unix:///?socket=$dir/nbd"
   wait_for 30 test -s "$dir/unit"
-  device=$(losetup --find --show --direct-io=on "$dir/unit")
+  # MariaDB writes its log in physical sectors, which both targets report as 4 KiB. A loop device has only one sector size.
+  device=$(losetup --find --show --direct-io=on --sector-size 4096 "$dir/unit")
   # While the device is open, detaching only marks it. The kernel frees it with its last user.
   exec 3<"$device"
   losetup --detach "$device"

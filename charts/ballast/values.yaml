@@ -59,7 +59,7 @@ uninstall:
   force: false
 
 # Refuse `kubectl delete namespace` of the release's namespace, which would stop every volume and leave objects stuck on their
-# finalizers. While a pool exists, also refuse to delete Ballast's CRDs, which would destroy every volume
+# finalizers. While a pool exists, also refuse to delete Ballast's CRDs, which would orphan every volume
 # (Kubernetes 1.30 or newer, ValidatingAdmissionPolicies). Off with uninstall.force.
 protectNamespace: true
 
@@ -215,22 +215,22 @@ csiController:
     - {key: node.kubernetes.io/unreachable, operator: Exists, effect: NoExecute, tolerationSeconds: 15}
   affinity: {}
   provisioner:
-    image: registry.k8s.io/sig-storage/csi-provisioner:v6.3.0
+    image: registry.k8s.io/sig-storage/csi-provisioner:v6.4.1
     extraArgs: []
     resources:
       requests: {cpu: 10m, memory: 32Mi}
   attacher:
-    image: registry.k8s.io/sig-storage/csi-attacher:v4.12.0
+    image: registry.k8s.io/sig-storage/csi-attacher:v4.13.1
     extraArgs: []
     resources:
       requests: {cpu: 10m, memory: 32Mi}
   resizer:
-    image: registry.k8s.io/sig-storage/csi-resizer:v2.2.0
+    image: registry.k8s.io/sig-storage/csi-resizer:v2.3.1
     extraArgs: []
     resources:
       requests: {cpu: 10m, memory: 32Mi}
   snapshotter:
-    image: registry.k8s.io/sig-storage/csi-snapshotter:v8.6.0
+    image: registry.k8s.io/sig-storage/csi-snapshotter:v8.7.1
     extraArgs: []
     resources:
       requests: {cpu: 10m, memory: 32Mi}
@@ -281,7 +281,7 @@ sharedVolumes:
 # VolumeSnapshot CRDs first.
 snapshotController:
   enabled: false
-  image: registry.k8s.io/sig-storage/snapshot-controller:v8.6.0
+  image: registry.k8s.io/sig-storage/snapshot-controller:v8.7.1
   extraArgs: []
   resources:
     requests: {cpu: 10m, memory: 32Mi}

@@ -21,10 +21,14 @@ from typing import Any
 HERE = Path(__file__).resolve().parent
 ROOT = HERE.parents[1]
 HEADER = "# The documented Rust items of the last release. Generated; see docs/internals/compatibility.md."
-# The first two call a deprecated function of rustix. The third is a whole released module.
 MAY_DEPRECATE = {
+    # They select ring, which rustls deprecates.
+    "crates/backup/src/store/tls.rs",
+    "crates/rpc/src/tls/credentials.rs",
+    # They call a deprecated function of rustix.
     "crates/csi/src/node/linux/mount.rs",
     "crates/csi/src/node/linux/program.rs",
+    # A whole released module.
     "crates/kubeutil/src/queue.rs",
 }
 

@@ -249,7 +249,7 @@ for step in all_steps(): results.record(step, "passed", 1)'
   git reset --quiet --hard passed
   for page in $(git ls-files docs '*.md'); do echo >>"$page"; done
   commit
-  leaves "$always manual-crate-tests manual-metrics manual-standalone scenario-14-csi-manual"
+  leaves "$always manual-crate-tests manual-metrics manual-standalone scenario-14-csi-manual scenario-86-csi-manual-recovery scenario-87-csi-manual-backups scenario-88-csi-manual-volumes"
   repeats crates/pool/src/lib.rs "$(tests/release.sh --list | cut -f1 | xargs)"
 }
 # The release check would find these too, but hours later.

@@ -11,15 +11,16 @@ use anyhow::{Context, Result, bail};
 
 use crate::process;
 
-/// The build profile's directory, such as `target/release`, two levels above the test executable.
+/// The build profile's directory, such as `target/release`. How deep a test lies below it depends on Cargo's version.
 fn profile_dir() -> Result<PathBuf> {
     let exe = env::current_exe().context("cannot find the running test's own file")?;
-    exe.parent().and_then(Path::parent).map(Path::to_owned).context("the test does not lie in target/PROFILE/deps")
+    let profile = exe.ancestors().find(|directory| directory.join(".cargo-lock").exists());
+    profile.map(Path::to_owned).context("the test does not lie below target/PROFILE")
 }
 
 /// Cargo's `target` directory.
 fn target_dir() -> Result<PathBuf> {
-    Ok(profile_dir()?.parent().context("the test does not lie in target/PROFILE/deps")?.to_owned())
+    Ok(profile_dir()?.parent().context("the test does not lie below target/PROFILE")?.to_owned())
 }
 
 /// The `ballast` binary under test: `$BALLAST_BIN`, or the one that was built beside this test.
@@ -160,7 +161,7 @@ fn compile(name: &str, sources: &[&str], headers: &[&str], flags: &[&str]) -> Re
     // Compile to a unique name and rename, so that concurrent runs never execute a partial file.
     let temporary = out.with_file_name(format!("{name}.{}", std::process::id()));
     let mut compiler = Command::new("gcc");
-    compiler.args(["-std=gnu11", "-O2", "-Wall", "-Wextra", "-Werror", "-o"]).arg(&temporary);
+    compiler.args(["-std=gnu23", "-O2", "-Wall", "-Wextra", "-Werror", "-o"]).arg(&temporary);
     compiler.args(sources.iter().map(|file| directory.join(file))).args(flags);
     process::run(&mut compiler, process::WAIT_TIMEOUT).with_context(|| format!("cannot compile {name}"))?;
     fs::rename(&temporary, &out)?;

@@ -64,16 +64,18 @@ static int ends_with(const char *text, const char *end) {
 static void attach_all(const char *binary, const char *image, const char *name, char *pids) {
     const Elf64_Ehdr *header = (const void *)image;
     const Elf64_Shdr *sections = (const void *)(image + header->e_shoff);
-    char segment[256];
-    /* The hash follows a function's name. Its closures have another segment in between. */
-    snprintf(segment, sizeof segment, "%zu%s17h", strlen(name), name);
+    char legacy[256], promoted[256];
+    /* In the mangling of earlier releases, a hash follows a function's name. Its closures have another segment in between. */
+    snprintf(legacy, sizeof legacy, "%zu%s17h", strlen(name), name);
+    /* LLVM adds a suffix to a private function that another codegen unit calls. */
+    snprintf(promoted, sizeof promoted, "%zu%s.llvm.", strlen(name), name);
     for (const Elf64_Shdr *table = sections; table < sections + header->e_shnum; table++) {
         if (table->sh_type != SHT_SYMTAB) continue;
         const Elf64_Sym *symbols = (const void *)(image + table->sh_offset);
         for (const Elf64_Sym *symbol = symbols; symbol < symbols + table->sh_size / sizeof *symbol; symbol++) {
             const char *text = image + sections[table->sh_link].sh_offset + symbol->st_name;
             if (ELF64_ST_TYPE(symbol->st_info) != STT_FUNC || symbol->st_shndx == SHN_UNDEF) continue;
-            if (!ends_with(text, name) && !strstr(text, segment)) continue;
+            if (!ends_with(text, name) && !strstr(text, legacy) && !strstr(text, promoted)) continue;
             const Elf64_Shdr *code = &sections[symbol->st_shndx];
             attach(binary, symbol->st_value - code->sh_addr + code->sh_offset, name, pids);
         }

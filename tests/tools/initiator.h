@@ -11,7 +11,6 @@
 #define BALLAST_TESTS_INITIATOR_H
 
 #include <poll.h>
-#include <stdbool.h>
 #include <stddef.h>
 #include <stdint.h>
 

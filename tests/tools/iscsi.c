@@ -128,7 +128,7 @@ static void on_pong(struct iscsi_context *iscsi, int status, void *data, void *p
 static void check_alive(struct initiator *s)
 {
 	uint64_t now = now_ns();
-	unsigned char ping[4] = "ping";
+	unsigned char ping[] = {'p', 'i', 'n', 'g'};
 
 	if (s->connecting && now > s->deadline) {
 		note_error(s, "login not answered");

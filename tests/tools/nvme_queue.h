@@ -7,11 +7,10 @@
 
 #include <netdb.h>
 #include <poll.h>
-#include <stdbool.h>
 #include <stddef.h>
 #include <stdint.h>
 
-_Static_assert(__BYTE_ORDER__ == __ORDER_LITTLE_ENDIAN__, "fields are used in the byte order of the wire");
+static_assert(__BYTE_ORDER__ == __ORDER_LITTLE_ENDIAN__, "fields are used in the byte order of the wire");
 
 #define QUEUE_ENTRIES 128u
 

@@ -52,7 +52,7 @@ ndm:
 csiController:
   podLabels: {example.com/tier: control}
   attacher:
-    image: images.example.com/storage/csi-attacher:v4.12.0
+    image: images.example.com/storage/csi-attacher:v4.13.1
     extraArgs: [--worker-threads=20]
 csiNode:
   kubeletDir: /var/lib/k0s/kubelet/

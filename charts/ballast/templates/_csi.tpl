@@ -14,19 +14,19 @@ csiController:
     - {key: node.kubernetes.io/not-ready, operator: Exists, effect: NoExecute, tolerationSeconds: 15}
     - {key: node.kubernetes.io/unreachable, operator: Exists, effect: NoExecute, tolerationSeconds: 15}
   provisioner:
-    image: registry.k8s.io/sig-storage/csi-provisioner:v6.3.0
+    image: registry.k8s.io/sig-storage/csi-provisioner:v6.4.1
     resources:
       requests: {cpu: 10m, memory: 32Mi}
   attacher:
-    image: registry.k8s.io/sig-storage/csi-attacher:v4.12.0
+    image: registry.k8s.io/sig-storage/csi-attacher:v4.13.1
     resources:
       requests: {cpu: 10m, memory: 32Mi}
   resizer:
-    image: registry.k8s.io/sig-storage/csi-resizer:v2.2.0
+    image: registry.k8s.io/sig-storage/csi-resizer:v2.3.1
     resources:
       requests: {cpu: 10m, memory: 32Mi}
   snapshotter:
-    image: registry.k8s.io/sig-storage/csi-snapshotter:v8.6.0
+    image: registry.k8s.io/sig-storage/csi-snapshotter:v8.7.1
     resources:
       requests: {cpu: 10m, memory: 32Mi}
   snapshotMetadata:
@@ -48,7 +48,7 @@ sharedVolumes:
     requests: {cpu: 10m, memory: 64Mi}
 snapshotController:
   enabled: false
-  image: registry.k8s.io/sig-storage/snapshot-controller:v8.6.0
+  image: registry.k8s.io/sig-storage/snapshot-controller:v8.7.1
   resources:
     requests: {cpu: 10m, memory: 32Mi}
 volumeSnapshotClass:

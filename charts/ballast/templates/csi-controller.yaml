@@ -1,7 +1,7 @@
 {{- $all := include "ballast.csiValues" . | fromYaml }}
 {{- if $all.csi.enabled }}
 {{- $values := $all.csiController }}
-{{- /* With the feature gate but without the CRDs, the snapshotter would serve no snapshot at all. */}}
+{{- /* Without the CRDs, the snapshotter would turn groups off and only log a warning. */}}
 {{- if and $all.csi.groupSnapshots (not (.Capabilities.APIVersions.Has "groupsnapshot.storage.k8s.io/v1")) }}
 {{- fail "csi.groupSnapshots needs the CRDs of groupsnapshot.storage.k8s.io/v1; install them, or pass --api-versions to helm template" }}
 {{- end }}

@@ -37,7 +37,7 @@ spec:
   validations:
     - expression: "false"
       message: >-
-        deleting Ballast's CRDs while it has pools would destroy its volumes: run
+        deleting Ballast's CRDs while it has pools would orphan its volumes: run
         `helm uninstall {{ .Release.Name }} --namespace {{ .Release.Namespace }}` first, which says what else must go
 ---
 apiVersion: admissionregistration.k8s.io/v1

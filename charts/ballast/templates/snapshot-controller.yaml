@@ -33,9 +33,8 @@ spec:
           args:
             - --leader-election
             - --leader-election-namespace={{ .Release.Namespace }}
-            {{- if $all.csi.groupSnapshots }}
-            - --feature-gates=CSIVolumeGroupSnapshot=true
-            {{- end }}
+            # The gate is on by default, and the controller would then wait for the CRDs of groups at every start.
+            - --feature-gates=CSIVolumeGroupSnapshot={{ $all.csi.groupSnapshots }}
             {{- with $values.extraArgs }}
             {{- toYaml . | nindent 12 }}
             {{- end }}

@@ -370,7 +370,7 @@ impl<T> Core<T> {
     }
 
     /// Handles a response on the current stream.
-    pub(crate) fn on_response(&mut self, now: Instant, response: VolumeResponse) -> SmallVec<[Action<T>; 1]> {
+    pub(crate) fn on_response(&mut self, now: Instant, response: VolumeResponse) -> SmallVec<Action<T>, 1> {
         // Only an older pool responds to a receipt, by refusing it.
         if self.phase == Phase::Fenced || response.id == ballast_api::receipt::REQUEST_ID {
             return SmallVec::new();
@@ -408,7 +408,7 @@ impl<T> Core<T> {
                     self.stall_timeout = STALL_TIMEOUT;
                     self.open_timeout = OPEN_TIMEOUT;
                 }
-                SmallVec::from_buf([Action::Complete(pending.ticket, result, Some(pending.sent))])
+                SmallVec::from([Action::Complete(pending.ticket, result, Some(pending.sent))])
             }
             // The operation has already timed out.
             None => SmallVec::new(),

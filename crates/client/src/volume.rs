@@ -214,7 +214,13 @@ impl RaftVolume {
                     payload.len()
                 )));
             }
-            match payload.chunks_exact(BLOCK_SIZE).zip(&crcs).position(|(data, crc)| crc32fast::hash(data) != *crc) {
+            match payload
+                .as_chunks::<BLOCK_SIZE>()
+                .0
+                .iter()
+                .zip(&crcs)
+                .position(|(data, crc)| crc32fast::hash(data) != *crc)
+            {
                 None => return Ok(payload),
                 Some(bad) => {
                     attempt += 1;
@@ -245,7 +251,7 @@ impl RaftVolume {
         let pieces = pieces(lba, data.len() as u64 / BLOCK, MAX_BLOCKS).map(|(at, count)| {
             let from = ((at - lba) * BLOCK) as usize;
             let payload = data.slice(from..from + (count * BLOCK) as usize);
-            let crcs = payload.chunks_exact(BLOCK_SIZE).map(crc32fast::hash).collect();
+            let crcs = payload.as_chunks::<BLOCK_SIZE>().0.iter().map(|block| crc32fast::hash(block)).collect();
             self.submit(Op::Write { lba: at, crcs, payload })
         });
         complete_all(pieces).await

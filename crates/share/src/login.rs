@@ -9,6 +9,7 @@ use std::net::SocketAddr;
 use std::str::FromStr;
 use std::time::Duration;
 
+use data_encoding::HEXLOWER;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -46,7 +47,7 @@ impl Secret {
     }
 
     pub(crate) fn digest(&self) -> String {
-        format!("{:.32x}", Sha256::digest(&self.0))
+        HEXLOWER.encode(&Sha256::digest(&self.0)[..16])
     }
 }
 
@@ -104,6 +105,12 @@ mod tests {
     use proptest::test_runner::{Config, RngSeed};
 
     use super::*;
+
+    #[test]
+    fn the_digest_is_the_one_that_earlier_releases_stored() {
+        let secret: Secret = "0123456789abcdef0123456789abcdef".parse().unwrap();
+        assert_eq!(secret.digest(), "3eb1bd439947eb762998e566ccc2e099");
+    }
 
     proptest! {
         #![proptest_config(Config { rng_seed: RngSeed::Fixed(1), failure_persistence: None, ..Config::default() })]

@@ -29,7 +29,7 @@ tools_lacking() {
   case $KUBERNETES_FROM in
     conda) conda_client >/dev/null ;;
     source) go_is_usable ;;
-  esac || echo "no Kubernetes binaries: run scripts/install-tools.sh --for k8s, or set KUBERNETES_FROM to a directory or to 'source' (needs Go 1.26)"
+  esac || echo "no Kubernetes binaries: run scripts/install-tools.sh --for k8s, or set KUBERNETES_FROM to a directory or to 'source' (needs Go 1.27)"
 }
 
 # Fails if Go is missing, or is older than the modules require and cannot download a newer toolchain.

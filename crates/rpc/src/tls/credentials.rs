@@ -7,7 +7,7 @@ use std::str::FromStr;
 use std::sync::Arc;
 
 use rustls::crypto::CryptoProvider;
-use rustls::crypto::ring::{cipher_suite, default_provider};
+use rustls::crypto::ring::cipher_suite;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
 use rustls::server::WebPkiClientVerifier;
@@ -124,7 +124,8 @@ impl Credentials {
             cipher_suite::TLS13_AES_256_GCM_SHA384,
             cipher_suite::TLS13_CHACHA20_POLY1305_SHA256,
         ];
-        let provider = Arc::new(CryptoProvider { cipher_suites, ..default_provider() });
+        #[expect(deprecated, reason = "ring lacks post-quantum key exchange, but it is our one cryptography library")]
+        let provider = Arc::new(CryptoProvider { cipher_suites, ..rustls::crypto::ring::default_provider() });
         let mut roots = RootCertStore::empty();
         for authority in certificates(&files.authorities, "ca.crt")? {
             roots.add(authority)?;
