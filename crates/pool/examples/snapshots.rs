@@ -63,7 +63,7 @@ impl Writer {
 
     fn write(&self, blocks: u64, lba: u64) -> Result<(), Error> {
         let payload = Bytes::from(vec![self.random() as u8; blocks as usize * BLOCK_SIZE]);
-        let crcs: Arc<[u32]> = payload.chunks_exact(BLOCK_SIZE).map(crc32fast::hash).collect();
+        let crcs: Arc<[u32]> = payload.as_chunks::<BLOCK_SIZE>().0.iter().map(|block| crc32fast::hash(block)).collect();
         self.put(LogOp::Write { lba: Lba(lba), crcs, payload })
     }
 }

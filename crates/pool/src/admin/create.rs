@@ -2,6 +2,7 @@
 
 use std::fs::OpenOptions;
 use std::io;
+use std::os::unix::fs::OpenOptionsExt as _;
 use std::sync::Arc;
 
 use ballast_api::PoolId;
@@ -18,10 +19,10 @@ use crate::format::root::{ROOT_KEY, Root};
 use crate::meta::{Change, MetaStore, Pages, TreeStore, region_len};
 use crate::types::{DeviceConfig, PoolConfig};
 
-/// Creates a missing file, sparse.
+/// Creates a missing file, sparse. Only its owner may read it, because its directory may be open to all.
 pub(crate) fn create_file(device: &DeviceConfig) -> io::Result<()> {
     let Some(size) = device.size else { return Ok(()) };
-    match OpenOptions::new().write(true).create_new(true).open(&device.path) {
+    match OpenOptions::new().write(true).create_new(true).mode(0o600).open(&device.path) {
         Ok(file) => {
             file.set_len(size / BLOCK * BLOCK)?;
             file.sync_all()?;

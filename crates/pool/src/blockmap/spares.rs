@@ -60,7 +60,7 @@ impl Spares {
     /// Replaces each block of `buf` that has a copy here. `entries` has their addresses in the volume.
     pub(crate) fn fill(&self, slot: u32, entries: impl Iterator<Item = (u64, MapEntry)>, buf: &mut [u8]) {
         let blocks = self.blocks();
-        for ((lba, entry), block) in entries.zip(buf.chunks_exact_mut(BLOCK_SIZE)) {
+        for ((lba, entry), block) in entries.zip(buf.as_chunks_mut::<BLOCK_SIZE>().0) {
             if let Some(copy) = blocks.copies.get(&(slot, lba, entry.addr()))
                 && entry.matches(copy)
             {

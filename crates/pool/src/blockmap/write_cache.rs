@@ -87,9 +87,9 @@ impl WriteCache {
         if !self.was_used.load(Ordering::SeqCst) {
             self.was_used.store(true, Ordering::SeqCst);
         }
-        for ((lba, entry), block) in (lba..).zip(entries).zip(payload.chunks_exact(BLOCK_SIZE)) {
+        for ((lba, entry), block) in (lba..).zip(entries).zip(payload.as_chunks::<BLOCK_SIZE>().0) {
             // Copied, because a slice would keep the whole network buffer alive.
-            blocks.insert(Key { slot, lba }, Block { entry, data: block.into() });
+            blocks.insert(Key { slot, lba }, Block { entry, data: block.as_slice().into() });
         }
     }
 
@@ -97,7 +97,7 @@ impl WriteCache {
     /// read.
     pub(crate) fn fill(&self, slot: u32, lba: u64, entries: &[MapEntry], wanted: &mut [u64], buf: &mut [u8]) {
         let Some(blocks) = &self.blocks else { return };
-        for (at, (entry, piece)) in entries.iter().zip(buf.chunks_exact_mut(BLOCK_SIZE)).enumerate() {
+        for (at, (entry, piece)) in entries.iter().zip(buf.as_chunks_mut::<BLOCK_SIZE>().0).enumerate() {
             if wanted[at] == 0 {
                 continue;
             }
@@ -129,7 +129,7 @@ mod tests {
         let mut wanted: Vec<u64> = entries.iter().map(MapEntry::addr).collect();
         let mut buf = vec![0xee; entries.len() * BLOCK_SIZE];
         cache.fill(slot, lba, entries, &mut wanted, &mut buf);
-        let blocks = buf.chunks_exact(BLOCK_SIZE).zip(wanted);
+        let blocks = buf.as_chunks::<BLOCK_SIZE>().0.iter().zip(wanted);
         blocks
             .map(|(block, wanted)| {
                 assert!(block.iter().all(|byte| *byte == block[0]));

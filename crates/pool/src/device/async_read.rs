@@ -33,7 +33,7 @@ const TIMEOUT: Duration = Duration::from_secs(1);
 /// A contiguous part of a read: its device, its byte offset there, and its place in the buffer.
 pub(crate) type Piece = (Arc<PoolDevice>, u64, Range<usize>);
 
-pub(crate) type Pieces = SmallVec<[Piece; 1]>;
+pub(crate) type Pieces = SmallVec<Piece, 1>;
 
 struct Request {
     pieces: Pieces,
@@ -45,7 +45,7 @@ struct Request {
 struct InFlight {
     reply: Option<oneshot::Sender<AlignedBuf>>,
     is_late: bool,
-    devices: SmallVec<[Arc<PoolDevice>; 1]>,
+    devices: SmallVec<Arc<PoolDevice>, 1>,
 }
 
 struct Queue {

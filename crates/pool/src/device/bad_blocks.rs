@@ -1,7 +1,7 @@
 //! Counts unreadable and corrupt blocks. Checksums and replicas deal with occasional ones. Many in
-//! a short time indicate a failing device, which is logged so that it can be replaced in time.
+//! a short time indicate a failing device, which is reported so that it can be replaced in time.
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -15,11 +15,17 @@ pub(crate) struct BadBlocks {
     count: AtomicU64,
     /// The start of the current window, and the bad blocks in it.
     recent: Mutex<Option<(Instant, u32)>>,
+    /// Whether any window has reached the threshold.
+    is_failing: AtomicBool,
 }
 
 impl BadBlocks {
     pub(crate) fn count(&self) -> u64 {
         self.count.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn is_failing(&self) -> bool {
+        self.is_failing.load(Ordering::Relaxed)
     }
 
     /// Counts a bad block. Returns `true` once per window, when the count reaches the threshold.
@@ -33,6 +39,7 @@ impl BadBlocks {
 
     pub(crate) fn note(&self, device: &str) {
         if self.add(Instant::now()) {
+            self.is_failing.store(true, Ordering::Relaxed);
             tracing::error!(
                 device,
                 "{THRESHOLD} blocks could not be read or were damaged within an hour: the device is failing. Replace it"

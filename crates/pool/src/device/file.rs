@@ -19,7 +19,7 @@ use std::sync::{Mutex, PoisonError};
 
 use rustix::fs::{Advice, FallocateFlags, OFlags};
 use rustix::io::{Errno, ReadWriteFlags};
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 
 use super::Device;
 use super::aligned::{AlignedBuf, is_aligned};
@@ -187,8 +187,8 @@ fn finish_run(file: &File, run: &VectoredWrite<'_>, mut done: usize, flags: Read
 }
 
 /// Coalesces adjacent writes.
-fn runs<'a>(writes: impl Iterator<Item = (u64, &'a [u8])>) -> SmallVec<[VectoredWrite<'a>; 4]> {
-    let mut runs: SmallVec<[VectoredWrite<'a>; 4]> = SmallVec::new();
+fn runs<'a>(writes: impl Iterator<Item = (u64, &'a [u8])>) -> SmallVec<VectoredWrite<'a>, 4> {
+    let mut runs: SmallVec<VectoredWrite<'a>, 4> = SmallVec::new();
     let (mut run_end, mut run_len) = (u64::MAX, 0);
     for (offset, bytes) in writes {
         for (nth, piece) in bytes.chunks(MAX_WRITE).enumerate() {
@@ -199,7 +199,7 @@ fn runs<'a>(writes: impl Iterator<Item = (u64, &'a [u8])>) -> SmallVec<[Vectored
                     run_len += piece.len();
                 }
                 _ => {
-                    runs.push(VectoredWrite { offset: at, slices: smallvec![IoSlice::new(piece)] });
+                    runs.push(VectoredWrite { offset: at, slices: SmallVec::from([IoSlice::new(piece)]) });
                     run_len = piece.len();
                 }
             }

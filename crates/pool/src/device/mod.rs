@@ -295,8 +295,8 @@ impl PoolDevice {
                 Some(mirror) => mirror.read_copy(copy, offset, &mut buf, true),
                 None => self.inner.read_direct_at(offset, &mut buf),
             };
-            let is_bad = |(at, block): (usize, &[u8])| (read.is_err() || !good(at, block)).then_some(at);
-            bad.extend(buf.chunks_exact(BLOCK_SIZE).enumerate().filter_map(is_bad));
+            let is_bad = |(at, block): (usize, &[u8; BLOCK_SIZE])| (read.is_err() || !good(at, block)).then_some(at);
+            bad.extend(buf.as_chunks::<BLOCK_SIZE>().0.iter().enumerate().filter_map(is_bad));
         }
         bad.sort_unstable();
         bad.dedup();
@@ -359,7 +359,7 @@ impl PoolDevice {
             return;
         }
         // The error does not identify the bad block.
-        for (nth, block) in buf.chunks_exact_mut(BLOCK_SIZE).enumerate() {
+        for (nth, block) in buf.as_chunks_mut::<BLOCK_SIZE>().0.iter_mut().enumerate() {
             let at = offset + (nth * BLOCK_SIZE) as u64;
             if let Err(error) = read(at, block) {
                 tracing::debug!(%error, block = at / BLOCK_SIZE as u64, "a block cannot be read");

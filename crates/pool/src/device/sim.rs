@@ -347,7 +347,10 @@ impl Device for SimDevice {
             return Err(io::Error::other("simulated read error"));
         }
         state.now[self.disk].read(offset, buf);
-        if state.read_errors.is_some_and(|select| buf.chunks_exact(PAGE as usize).any(select)) {
+        if state
+            .read_errors
+            .is_some_and(|select| buf.as_chunks::<{ PAGE as usize }>().0.iter().any(|page| select(page)))
+        {
             buf.fill(0);
             return Err(io::Error::other("simulated read error"));
         }

@@ -149,7 +149,7 @@ fn put(pool: &Pool, replica: &Replica, op: LogOp) -> u64 {
 
 fn write(lba: u64, blocks: usize) -> LogOp {
     let payload: Vec<u8> = (0..blocks * BLOCK_SIZE).map(|at| (at / 512 + lba as usize) as u8 | 1).collect();
-    let crcs = payload.chunks_exact(BLOCK_SIZE).map(crc32fast::hash).collect();
+    let crcs = payload.as_chunks::<BLOCK_SIZE>().0.iter().map(|block| crc32fast::hash(block)).collect();
     LogOp::Write { lba: Lba(lba), crcs, payload: payload.into() }
 }
 
@@ -225,12 +225,12 @@ fn samples() -> Vec<Kind> {
     // A label from before rosters were introduced.
     let Found::Label(label) = Label::decode(&labels[0]) else { panic!("no label") };
     labels.push(Label { roster: 0, ..label }.encode());
-    let batches = disk.chunks_exact(BLOCK_SIZE).filter(|block| batch(block)).map(<[u8]>::to_vec).take(500);
+    let batches = disk.as_chunks::<BLOCK_SIZE>().0.iter().filter(|block| batch(*block)).map(Vec::from).take(500);
     labels.extend(mirror_labels());
     let leaves: Vec<Leaf> = of(b"L").iter().filter_map(|bytes| Leaf::decode(bytes)).collect();
     let old_leaves = leaves.iter().map(super::leaf::bytes::encode).collect();
     let deltas = leaves.windows(2).map(|pair| Delta::between(&pair[0], &pair[1]).encode()).collect();
-    let nodes = disk.chunks_exact(BLOCK_SIZE).filter(|block| node(block)).map(<[u8]>::to_vec).take(500);
+    let nodes = disk.as_chunks::<BLOCK_SIZE>().0.iter().filter(|block| node(*block)).map(Vec::from).take(500);
     let heads = blocks(HEAD_OFFSETS[0]);
     let paged = heads.iter().map(|head| Head::decode(head).unwrap().bitmap.encode()).collect();
     let kind = |name, samples, seal, accepts| Kind { name, samples, seal, accepts };

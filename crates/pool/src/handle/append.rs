@@ -19,7 +19,7 @@ use crate::types::{LogOp, LogRecord, MAX_HEADER_BYTES, MAX_RECORD_BLOCKS};
 struct Append {
     records: Vec<LogRecord>,
     /// The content hashes of each write.
-    hashes: SmallVec<[Option<Arc<[u32]>>; 1]>,
+    hashes: SmallVec<Option<Arc<[u32]>>, 1>,
     done: Done,
 }
 
@@ -99,10 +99,11 @@ impl Replica {
         if crcs.len() > MAX_RECORD_BLOCKS || payload.len() != crcs.len() * BLOCK_SIZE {
             return Err(PoolError::invalid(format!("a write of {} blocks with {} bytes", crcs.len(), payload.len())));
         }
-        let hashes = (lba.0..).zip(payload.chunks_exact(BLOCK_SIZE).zip(crcs.iter())).map(|(lba, (block, crc))| {
-            verify_received(block, *crc).ok_or(PoolError::PayloadMismatch { lba, volume: self.volume() })
-        });
-        hashes.collect::<Result<SmallVec<[u32; 32]>>>().map(|hashes| Some(hashes.as_slice().into()))
+        let hashes =
+            (lba.0..).zip(payload.as_chunks::<BLOCK_SIZE>().0.iter().zip(crcs.iter())).map(|(lba, (block, crc))| {
+                verify_received(block, *crc).ok_or(PoolError::PayloadMismatch { lba, volume: self.volume() })
+            });
+        hashes.collect::<Result<SmallVec<u32, 32>>>().map(|hashes| Some(hashes.as_slice().into()))
     }
 
     /// Adds entries whose blocks are available.
@@ -116,7 +117,7 @@ impl Replica {
         if let Some(first) = records.first() {
             rs.check_next(first.mark.index)?;
         }
-        let written: SmallVec<[Range<u64>; 4]> = records.iter().filter_map(written_range).collect();
+        let written: SmallVec<Range<u64>, 4> = records.iter().filter_map(written_range).collect();
         state.append(slot, records, hashes, done)?;
         drop(state);
         let engine = self.pool().engine();

@@ -63,7 +63,7 @@ impl Installer {
         let Some(view) = self.views.get(view as usize).copied() else {
             return Err(PoolError::invalid(format!("a block of view {view}, and there are {}", self.views.len())));
         };
-        for (at, (block, crc)) in payload.chunks_exact(BLOCK_SIZE).zip(&crcs).enumerate() {
+        for (at, (block, crc)) in payload.as_chunks::<BLOCK_SIZE>().0.iter().zip(&crcs).enumerate() {
             if crc32fast::hash(block) != *crc {
                 return Err(PoolError::PayloadMismatch { lba: lba.0 + at as u64, volume: self.volume });
             }

@@ -117,10 +117,16 @@ impl Replica {
             .unwrap_or_default()
     }
 
-    /// Adds a block to [`Replica::known_damage`].
+    /// Adds a block to [`Replica::known_damage`], and to that of its relatives, which may share it.
     pub fn note_damage(&self, lba: Lba, crc: u32) {
         self.change(|rs| rs.note_damaged(lba.0, crc));
-        self.pool().engine().state().schedule_checkpoint();
+        let relatives = self.relatives();
+        let mut state = self.pool().engine().state();
+        for relative in &relatives {
+            state.update_replica(relative.volume(), |rs| rs.suspect_shared(lba.0, crc));
+        }
+        state.schedule_checkpoint();
+        drop(state);
         // Otherwise a crash could hide the damage until the next scrub.
         self.request_checkpoint();
     }

@@ -81,7 +81,7 @@ impl Pool {
 
     /// Replaces leaving or missing legs with the new devices of `config`, and adds the rest to the
     /// pool. With `legs` legs per mirror, device `n` of `config` is intended for leg `n % legs` of
-    /// mirror `n / legs`. Returns `false` if work remains, and the call must be repeated later.
+    /// mirror `n / legs`, or else for a leg of the mirror that its group names. Returns `false` if work remains, and the call must be repeated later.
     pub fn replace_leaving(&self, config: &PoolConfig, leaving: &[PathBuf]) -> Result<bool, PoolError> {
         let devices = self.stats().devices;
         let legs = devices.first().map_or(0, |device| device.sides.len());
@@ -101,7 +101,13 @@ impl Pool {
             if !is_leaving && !matches!(leg.state, SideState::Out { .. }) {
                 continue;
             }
+            // A leg that is out has no name, so the other legs of its mirror show which group of `config` is meant.
+            let is_beside_sibling = |at: usize| {
+                let mut group = config.devices.iter().skip(at / legs * legs).take(legs);
+                group.any(|it| devices[place / legs].sides.iter().any(|side| has_name(&it.path, &side.name)))
+            };
             let intended = new.iter().position(|(at, _)| *at == place);
+            let intended = intended.or_else(|| new.iter().position(|(at, _)| is_beside_sibling(*at)));
             let Some(at) = intended.or_else(|| (is_leaving && !new.is_empty()).then_some(0)) else {
                 complete &= !is_leaving;
                 continue;

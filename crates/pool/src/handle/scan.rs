@@ -89,7 +89,8 @@ fn scan_leaf(engine: &Engine, slot: u32, number: u64) -> Result<Scanned> {
     let mut found = Scanned::default();
     for blocks in Vec::from_iter(by_address.into_values()).chunks(READ_BLOCKS) {
         let data = read::scan_unchecked(engine, &Vec::from_iter(blocks.iter().map(|(_, entry)| entry.addr())))?;
-        let bad = blocks.iter().zip(data.chunks_exact(BLOCK_SIZE)).filter(|((_, entry), data)| !entry.matches(data));
+        let bad =
+            blocks.iter().zip(data.as_chunks::<BLOCK_SIZE>().0).filter(|((_, entry), data)| !entry.matches(*data));
         found.suspects.extend(bad.map(|((lba, entry), _)| (*lba, entry.crc)));
         found.bytes += data.len();
     }

@@ -169,8 +169,8 @@ fn read_blocks(engine: &Engine, view: View, lbas: &[u64]) -> Result<(BlockData, 
     }
     let payload = read::scan_unchecked(engine, &entries.iter().map(MapEntry::addr).collect::<Vec<_>>())?;
     let crcs: Vec<u32> = entries.iter().map(|entry| if entry.is_some() { entry.crc } else { zero_crc() }).collect();
-    let blocks = payload.chunks_exact(BLOCK_SIZE).enumerate();
-    let damaged = blocks.filter(|(at, block)| entries[*at].is_some() && !entries[*at].matches(block));
+    let blocks = payload.as_chunks::<BLOCK_SIZE>().0.iter().enumerate();
+    let damaged = blocks.filter(|(at, block)| entries[*at].is_some() && !entries[*at].matches(*block));
     let damaged = damaged.map(|(at, _)| at).collect();
     Ok((BlockData { payload, crcs }, damaged))
 }

@@ -19,6 +19,12 @@ impl Pool {
         self.engine().latency.peak()
     }
 
+    /// Whether that device of [`PoolStats::devices`] has had a burst of bad blocks since the pool was opened.
+    #[doc(hidden)]
+    pub fn is_device_failing(&self, number: usize) -> bool {
+        self.engine().devices.iter().nth(number).is_some_and(|device| device.bad_blocks.is_failing())
+    }
+
     /// How the pool-wide lock has been used.
     pub fn lock_stats(&self) -> crate::LockStats {
         self.engine().lock.stats()

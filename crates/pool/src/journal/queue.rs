@@ -15,10 +15,10 @@ const MAX_PAYLOAD: usize = 8 << 20;
 pub(crate) type Done = Box<dyn FnOnce(Result<()>) + Send>;
 
 /// Log entries and their payloads.
-pub(crate) type PendingEntries = SmallVec<[(StoredEntry, Option<Bytes>); 1]>;
+pub(crate) type PendingEntries = SmallVec<(StoredEntry, Option<Bytes>), 1>;
 
 /// The items of one batch.
-pub(crate) type BatchItems = SmallVec<[Pending; 2]>;
+pub(crate) type BatchItems = SmallVec<Pending, 2>;
 
 /// A queue item. It is never split across batches.
 pub(crate) enum Pending {

@@ -281,8 +281,8 @@ impl<D: std::ops::Deref<Target = PoolDevice>> BatchReader<'_, D> {
             let blocks = (window.end - window.start > 1).then_some(window);
             return blocks?.into_iter().find_map(|at| self.find_in(journal, device, copy, at..at + 1, wanted));
         };
-        let blocks = window.zip(bytes.chunks_exact(BLOCK as usize));
-        let mut begins = blocks.filter(|(_, block)| peek_blocks(block, journal.pool_hash()).is_some());
+        let blocks = window.zip(bytes.as_chunks::<{ BLOCK as usize }>().0);
+        let mut begins = blocks.filter(|(_, block)| peek_blocks(*block, journal.pool_hash()).is_some());
         begins.find_map(|(at, _)| {
             let batch = self.batch_of(journal, device, copy, at).ok().flatten().filter(wanted)?;
             Some(batch.head.seq)

@@ -2,7 +2,7 @@
 
 use std::sync::{Mutex, PoisonError};
 
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 
 use super::{BatchItems, Done, Pending, PendingEntries, Reservation};
 use crate::device::{AlignedBuf, DeviceSet, Purpose};
@@ -11,7 +11,7 @@ use crate::format::batch::{HEADER_BYTES, Record, StoredOp, TagState, finish_batc
 use crate::format::{BLOCK, split_block};
 
 /// Byte offsets and contents, for one device.
-type Writes<'a> = SmallVec<[(u64, &'a [u8]); 4]>;
+type Writes<'a> = SmallVec<(u64, &'a [u8]), 4>;
 
 /// A batch that has no place in the journal yet.
 pub(crate) struct EncodedBatch {
@@ -66,7 +66,7 @@ pub(crate) struct Writer {
     /// Whether devices are written concurrently.
     parallel: bool,
     /// Callbacks of the batch in flight. They are kept here so that the watchdog can fail them.
-    in_flight: Mutex<SmallVec<[Done; 4]>>,
+    in_flight: Mutex<SmallVec<Done, 4>>,
 }
 
 impl Writer {
@@ -82,7 +82,7 @@ impl Writer {
 
         let crc = finish_batch(&mut batch.bytes, &at.head);
         let header = AlignedBuf::concat(std::iter::once(batch.bytes.as_slice()));
-        let mut writes: SmallVec<[Writes<'_>; 2]> = smallvec![Writes::new(); devices.len()];
+        let mut writes: SmallVec<Writes<'_>, 2> = devices.iter().map(|_| Writes::new()).collect();
         for item in &batch.items {
             let Pending::Append { entries, .. } = item else { continue };
             add_payloads(entries, &mut writes)?;
@@ -90,7 +90,7 @@ impl Writer {
         writes.iter_mut().for_each(|list| list.sort_by_key(|(offset, _)| *offset));
         writes[at.device].push((devices.layout(at.device).journal_offset + at.block * BLOCK, header.as_slice()));
 
-        let touched: SmallVec<[usize; 2]> = (0..writes.len()).filter(|device| !writes[*device].is_empty()).collect();
+        let touched: SmallVec<usize, 2> = (0..writes.len()).filter(|device| !writes[*device].is_empty()).collect();
         let header = (at.device, writes[at.device].len() - 1);
         let purpose = |device| move |nth| if (device, nth) == header { Purpose::Journal } else { Purpose::Payload };
         let write = |device: usize| devices[device].write_many(&writes[device], purpose(device));

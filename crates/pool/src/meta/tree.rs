@@ -44,7 +44,7 @@ impl Tree<'_> {
     /// Reads these pages. Returns `None` if one is damaged.
     pub(super) fn bytes(&self, paged: &Paged) -> Result<Option<Vec<u8>>> {
         let (mut bytes, mut is_intact) = (vec![0; paged.pages.len() * BLOCK_SIZE], true);
-        for (page, out) in paged.pages.iter().zip(bytes.chunks_exact_mut(BLOCK_SIZE)) {
+        for (page, out) in paged.pages.iter().zip(bytes.as_chunks_mut::<BLOCK_SIZE>().0) {
             is_intact &= if self.may_wait { self.pages.read(page, out)? } else { self.pages.try_read(page, out) };
         }
         if !is_intact && !self.may_wait {

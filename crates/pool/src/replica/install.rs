@@ -29,8 +29,8 @@ pub(crate) fn write_blocks(
     blocks: impl Iterator<Item = (u64, u64, u32)>,
     payload: &[u8],
 ) -> Result<Vec<(u64, MapEntry)>> {
-    let placed = blocks.zip(write_payload(engine, payload)?).zip(payload.chunks_exact(BLOCK_SIZE));
-    let entry = |(((lba, birth, crc), addr), data)| {
+    let placed = blocks.zip(write_payload(engine, payload)?).zip(payload.as_chunks::<BLOCK_SIZE>().0);
+    let entry = |(((lba, birth, crc), addr), data): (_, &[u8; BLOCK_SIZE])| {
         (
             lba,
             MapEntry::new(addr, birth, crc).with_hash(if is_lost_block(data, crc) {

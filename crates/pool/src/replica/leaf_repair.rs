@@ -94,7 +94,7 @@ pub(crate) fn copy(engine: &Engine, slot: u32, number: u64, snapshot: Option<Sna
     };
     let data = read::scan_unchecked(engine, &Vec::from_iter(leaf.present().map(|(_, entry)| entry.addr())))?;
     let mut blocks = vec![None; LEAF_BLOCKS as usize];
-    for ((at, entry), block) in leaf.present().zip(data.chunks_exact(BLOCK_SIZE)) {
+    for ((at, entry), block) in leaf.present().zip(data.as_chunks::<BLOCK_SIZE>().0) {
         if !entry.matches(block) {
             return Ok(None);
         }
@@ -336,10 +336,10 @@ fn write<'a>(engine: &Engine, blocks: impl Iterator<Item = (u64, &'a Bytes)>) ->
     let blocks = Vec::from_iter(blocks);
     let mut aligned = AlignedBuf::new(blocks.len().max(1) * BLOCK_SIZE);
     let mut writes = vec![Vec::new(); engine.devices.len()];
-    for ((addr, block), copy) in blocks.into_iter().zip(aligned.as_mut_slice().chunks_exact_mut(BLOCK_SIZE)) {
+    for ((addr, block), copy) in blocks.into_iter().zip(aligned.as_mut_slice().as_chunks_mut::<BLOCK_SIZE>().0) {
         copy.copy_from_slice(block);
         let (device, at) = split_block(addr);
-        writes[device].push((at * BLOCK, &*copy));
+        writes[device].push((at * BLOCK, copy.as_slice()));
     }
     let mut used = engine.devices.iter().zip(&writes).filter(|(_, writes)| !writes.is_empty());
     let written = used.try_for_each(|(device, writes)| device.write_many(writes, |_| Purpose::Relocation));

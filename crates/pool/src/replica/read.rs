@@ -59,13 +59,19 @@ fn runs(addrs: &[u64]) -> impl Iterator<Item = (usize, u64, Range<usize>)> {
 /// Reads without a thread, if that is possible. Also returns whether a device was read.
 async fn read_async(engine: &Engine, slot: u32, lba: u64, entries: &[MapEntry]) -> Option<(Bytes, bool)> {
     let reader = engine.async_reader.get()?;
-    let mut wanted: SmallVec<[u64; CACHED_READ_BLOCKS]> = entries.iter().map(MapEntry::addr).collect();
+    let mut wanted: SmallVec<u64, CACHED_READ_BLOCKS> = entries.iter().map(MapEntry::addr).collect();
     let device = |number| engine.devices.get(number).filter(|device| device.async_fd().is_some());
     runs(&wanted).try_for_each(|(number, ..)| device(number).map(drop))?;
     let len = entries.len() * BLOCK_SIZE;
     let mut buf = reader.buffers.take(len);
     // The cache or the device overwrites every other block.
-    let holes = buf.as_mut_slice().chunks_exact_mut(BLOCK_SIZE).zip(entries).filter(|(_, entry)| !entry.is_some());
+    let holes = buf
+        .as_mut_slice()
+        .as_chunks_mut::<BLOCK_SIZE>()
+        .0
+        .iter_mut()
+        .zip(entries)
+        .filter(|(_, entry)| !entry.is_some());
     holes.for_each(|(block, _)| block.fill(0));
     engine.cache.fill(slot, lba, entries, &mut wanted, buf.as_mut_slice());
     let pieces = runs(&wanted).map(|(number, offset, range)| Some((Arc::clone(device(number)?), offset, range)));
@@ -128,7 +134,10 @@ pub(crate) fn read_unchecked(engine: &Engine, addrs: &[u64]) -> Result<Bytes> {
 
 /// The position of the first block that does not match its entry.
 fn first_bad(entries: &[MapEntry], buf: &[u8]) -> Option<usize> {
-    entries.iter().zip(buf.chunks_exact(BLOCK_SIZE)).position(|(entry, block)| entry.is_some() && !entry.matches(block))
+    entries
+        .iter()
+        .zip(buf.as_chunks::<BLOCK_SIZE>().0)
+        .position(|(entry, block)| entry.is_some() && !entry.matches(block))
 }
 
 /// Whether the map has had these entries ever since `checkpoints` were complete. Between two
@@ -292,9 +301,9 @@ fn read_allocated(engine: &Engine, slot: u32, lba: u64, entries: &[MapEntry], on
         engine.cache.spares.fill(slot, (lba..).zip(entries.iter().copied()), &mut buf);
     }
     if on_damage == OnDamage::Placeholder {
-        let blocks = entries.iter().zip(buf.chunks_exact_mut(BLOCK_SIZE));
+        let blocks = entries.iter().zip(buf.as_chunks_mut::<BLOCK_SIZE>().0);
         blocks
-            .filter(|(entry, block)| !entry.matches(block))
+            .filter(|(entry, block)| !entry.matches(*block))
             .for_each(|(entry, block)| block.copy_from_slice(&lost_block(entry.crc)));
         return Ok(buf.into());
     }

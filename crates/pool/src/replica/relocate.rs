@@ -119,7 +119,7 @@ impl<E: Deref<Target = Engine>> Copies<E> {
             written.inspect_err(|error| engine.fault(&error.to_string()))?;
             lost.extend(engine.devices[number].lost_writes(writes).into_iter().map(|block| (number, block)));
         }
-        let mut originals = data.chunks_exact(BLOCK_SIZE);
+        let mut originals = data.as_chunks::<BLOCK_SIZE>().0.iter();
         let is_bad = |next: &mut Move| {
             !originals.next().is_some_and(|data| next.entry.matches(data)) || lost.contains(&split_block(next.to))
         };

@@ -158,7 +158,7 @@ pub(crate) fn rewrite(
 /// Replaces the damaged blocks in `buf` with good copies from other mirror legs, and rewrites the bad
 /// legs. The blocks start at `lba`, and a pin or a hold must keep them allocated.
 pub(crate) fn from_mirror(engine: &Engine, slot: u32, lba: u64, entries: &[MapEntry], buf: &mut [u8]) -> Result<()> {
-    for ((lba, entry), contents) in (lba..).zip(entries).zip(buf.chunks_exact_mut(BLOCK_SIZE)) {
+    for ((lba, entry), contents) in (lba..).zip(entries).zip(buf.as_chunks_mut::<BLOCK_SIZE>().0) {
         let (device, block) = split_block(entry.addr());
         let Some(mirror) = engine.devices[device].mirror().filter(|_| entry.is_some() && !entry.matches(contents))
         else {
@@ -170,6 +170,7 @@ pub(crate) fn from_mirror(engine: &Engine, slot: u32, lba: u64, entries: &[MapEn
             continue;
         };
         contents.copy_from_slice(&found.bytes);
+        engine.devices[device].bad_blocks.note(&engine.devices[device].name);
         let (volume, _pinned) = {
             let mut state = engine.state();
             (state.replicas().live(slot)?.volume(), Pinned::new(engine, &mut state, [entry.addr()].into_iter()))

@@ -13,7 +13,7 @@ const MAX_TAILS: u64 = 256 << 20;
 const SMALL_ITEMS: usize = 8;
 const SMALL_BYTES: usize = 1024;
 
-type Marks = SmallVec<[Record; 1]>;
+type Marks = SmallVec<Record, 1>;
 
 pub(crate) struct NextBatch {
     pub(crate) applied: Marks,

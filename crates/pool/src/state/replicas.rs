@@ -82,6 +82,7 @@ impl Replicas {
         let snapshot = self.get(source)?.map().lineage().find(snapshot)?;
         let mut replica = ReplicaState::new(slot, volume, blocks, user);
         replica.map_mut().set_origin(source, snapshot);
+        self.get(source)?.integrity().damaged.iter().for_each(|(lba, crc)| replica.suspect_shared(*lba, *crc));
         self.insert(replica);
         Some(())
     }

@@ -25,7 +25,7 @@ impl State {
         // The new bitmap ignores the blocks that the log owns.
         self.health.stop_monitor();
         let bitmap = &mut self.alloc.bitmap;
-        for (region, words) in used.chunks_exact((REGION_BLOCKS / 64) as usize).enumerate() {
+        for (region, words) in used.as_chunks::<{ (REGION_BLOCKS / 64) as usize }>().0.iter().enumerate() {
             bitmap.load_region(0, region as u32, words);
         }
         bitmap.store_all();

@@ -265,6 +265,23 @@ fn a_rebuild_carries_a_lost_block_over_as_lost() {
     assert_eq!(read_lost().unwrap().payload, block(2));
 }
 
+#[test]
+fn a_clone_lists_the_lost_blocks_of_its_origin_whether_it_is_older_or_newer() {
+    let (disks, snapshot) = (create_sim_pool(&[48 * MIB]), SnapshotId::random());
+    let pool = open(&disks);
+    let origin = replica(&pool, 1, 1024);
+    put(&pool, &origin, 0, &[1, 2, 3]);
+    run(&origin, LogOp::Snapshot(snapshot));
+    let clone = |number| wait(pool.clone_replica(volume(1), snapshot, volume(number), origin.config())).unwrap();
+    let (older, crc) = (clone(2), crc32fast::hash(&block(2)));
+    corrupt_block(&disks, 2);
+    origin.note_damage(Lba(1), crc);
+    for clone in [older, clone(3)] {
+        assert_eq!(clone.known_damage(), [(Lba(1), crc)]);
+        assert_eq!(wait(clone.damaged_views(Lba(1), crc)).unwrap(), [None]);
+    }
+}
+
 /// Sends one pass. Returns whether it was the one over the live volume.
 fn send_pass(from: &Replica, to: &Replica) -> bool {
     let source = Source::new(from).unwrap();

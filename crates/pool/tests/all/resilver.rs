@@ -373,6 +373,34 @@ fn a_healthy_leg_is_replaced_across_restarts() {
     }
 }
 
+#[test]
+fn a_replaced_leg_can_start_the_pool_when_the_other_one_is_lost() {
+    let dir = tempfile::tempdir().unwrap();
+    let [old, other, new] = ["old", "other", "new"].map(|name| dir.path().join(name));
+    let pool = Pool::open_or_create(&config(&[old.clone(), other.clone()], 2), OpenOptions::default()).unwrap();
+    append(&replica(&pool, 1, 100_000), vec![write(1, 1, &[1; 8])]).unwrap();
+    let old = [old];
+    assert!(pool.replace_leaving(&config(&[new, other], 2), &old).unwrap());
+    pool.close().unwrap();
+    assert!(matches!(Pool::open(&old, OpenOptions::default()), Err(PoolError::SideMissing { .. })));
+    let pool = Pool::open(&old, OpenOptions { lost_sides: true, ..OpenOptions::default() }).unwrap();
+    let store = pool.replica(volume(1)).unwrap();
+    wait(store.apply(1, &[], None)).unwrap();
+    assert_eq!(read(&store, 1, 1).payload, block(1));
+}
+
+#[test]
+fn new_devices_replace_the_legs_that_are_out_whichever_place_they_are_given_in() {
+    let dir = tempfile::tempdir().unwrap();
+    let [a, b, c, d, new_b, new_d] = ["a", "b", "c", "d", "new-b", "new-d"].map(|name| dir.path().join(name));
+    let pool = Pool::open_or_create(&config(&[a.clone(), b.clone(), c.clone(), d.clone()], 2), OpenOptions::default());
+    pool.unwrap().close().unwrap();
+    let pool = Pool::open(&[a.clone(), c.clone()], OpenOptions { lost_sides: true, ..OpenOptions::default() }).unwrap();
+    assert!(pool.replace_leaving(&config(&[new_b.clone(), a.clone(), new_d.clone(), c.clone()], 2), &[b, d]).unwrap());
+    let names: Vec<String> = pool.stats().devices.iter().flat_map(|d| d.sides.iter().map(|s| s.name.clone())).collect();
+    assert_eq!(names, [a, new_b, c, new_d].map(|path| path.display().to_string()));
+}
+
 /// Two legs, one of them dead, are replaced while another mirror is added.
 #[test]
 fn each_new_device_takes_its_intended_position() {

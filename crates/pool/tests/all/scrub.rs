@@ -304,7 +304,7 @@ fn the_scrub_thread_repairs_keeps_to_its_rate_and_starts_on_schedule() {
     wait(store.apply(8, &[], None)).unwrap();
     // Corrupt the file directly, near its end, where nothing else is stored.
     let data = std::fs::read(&paths[0]).unwrap();
-    let at = data.chunks_exact(4096).rposition(|page| page == block(8)).unwrap() as u64 * 4096;
+    let at = data.as_chunks::<4096>().0.iter().rposition(|page| page[..] == block(8)).unwrap() as u64 * 4096;
     let file = std::fs::OpenOptions::new().write(true).open(&paths[0]).unwrap();
     std::os::unix::fs::FileExt::write_all_at(&file, &[1; 512], at + 512).unwrap();
     file.sync_all().unwrap();

@@ -53,7 +53,7 @@ pub fn put(pool: &Pool, replica: &Replica, lba: u64, tags: &[u64]) {
 /// A block whose contents are derived from `tag`.
 pub fn block(tag: u64) -> Vec<u8> {
     let mut out = vec![0; BLOCK_SIZE];
-    for (at, word) in out.chunks_exact_mut(8).enumerate().step_by(32) {
+    for (at, word) in out.as_chunks_mut::<8>().0.iter_mut().enumerate().step_by(32) {
         word.copy_from_slice(&(tag ^ ((at as u64) << 48)).to_le_bytes());
     }
     out
@@ -68,7 +68,7 @@ pub fn mark(index: u64) -> LogMark {
 /// A write of blocks with these tags.
 pub fn write(index: u64, lba: u64, tags: &[u64]) -> LogRecord {
     let payload: Vec<u8> = tags.iter().flat_map(|tag| block(*tag)).collect();
-    let crcs: Arc<[u32]> = payload.chunks_exact(BLOCK_SIZE).map(crc32fast::hash).collect();
+    let crcs: Arc<[u32]> = payload.as_chunks::<BLOCK_SIZE>().0.iter().map(|block| crc32fast::hash(block)).collect();
     let op = LogOp::Write { lba: Lba(lba), crcs, payload: Bytes::from(payload) };
     LogRecord { mark: mark(index), header: Bytes::copy_from_slice(&index.to_le_bytes()), op }
 }
@@ -94,7 +94,7 @@ pub fn append(replica: &Replica, records: Vec<LogRecord>) -> Result<(), PoolErro
 
 pub fn read(replica: &Replica, lba: u64, count: u64) -> BlockData {
     let data = wait(replica.read(Lba(lba), BlockCount(count))).unwrap();
-    for (block, crc) in data.payload.chunks_exact(BLOCK_SIZE).zip(&data.crcs) {
+    for (block, crc) in data.payload.as_chunks::<BLOCK_SIZE>().0.iter().zip(&data.crcs) {
         assert_eq!(crc32fast::hash(block), *crc);
     }
     data

@@ -96,7 +96,7 @@ pub fn tags(payload: &[u8]) -> Vec<u64> {
         assert!(good, "a block that no test wrote");
         tag
     };
-    payload.chunks_exact(4096).map(tag_of).collect()
+    payload.as_chunks::<4096>().0.iter().map(|block| tag_of(block)).collect()
 }
 
 pub type Log = BTreeMap<u64, Op>;

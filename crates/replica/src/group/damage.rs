@@ -113,6 +113,10 @@ impl Damage {
                         remaining.push((lba, crc));
                         continue;
                     };
+                    // Clones share the leaf. Reading it puts it on their own lists.
+                    for relative in store.relatives().iter().filter(|relative| lba.0 < relative.config().blocks.0) {
+                        _ = relative.damaged_leaf(lba).await;
+                    }
                     (leaf, is_leaf_shown) = (range, !views.is_empty());
                     blocks += if is_leaf_shown { leaf.end - leaf.start } else { 0 };
                     lost.extend(views.into_iter().flat_map(|snapshot| leaf.clone().map(move |lba| (snapshot, lba))));

@@ -316,6 +316,11 @@ impl PoolControl for ControlService {
             history::report(&*self.member_in(&[], &replica.volume).ok()?, rewind)
         };
         report.histories = status.replicas.iter().filter_map(history).collect();
+        let is_incomplete = |replica: &&ReplicaStatus| {
+            replica.role() == ballast_api::ReplicaRole::Leader
+                && self.member_in(&[], &replica.volume).is_ok_and(|member| member.view().is_incomplete())
+        };
+        report.incomplete = status.replicas.iter().filter(is_incomplete).map(|it| it.volume.clone()).collect();
         report.status = Some(status);
         report.clock_offset_ms = self.members.directory().prober().clock().offset();
         report.storage_network = self.members.directory().storage_network_report();
@@ -349,7 +354,8 @@ impl PoolControl for ControlService {
         }));
         let pool = self.members.pool();
         let stats = pool.stats();
-        let devices = stats.devices.iter().map(device_status).collect();
+        let devices = stats.devices.iter().enumerate();
+        let devices = devices.map(|(number, device)| device_status(device, pool.is_device_failing(number))).collect();
         let mirrored = stats.devices.iter().any(|device| !device.sides.is_empty());
         let (directory, latency) = (self.members.directory(), pool.latency());
         let micros = |time: Option<std::time::Duration>| time.map(|time| time.as_micros() as u64);

@@ -49,7 +49,7 @@ async fn lost_in(store: &Replica, snapshot: SnapshotId) -> Result<Vec<u64>, Pool
 
 async fn rewrite(store: &Replica, snapshot: SnapshotId, request: &RepairBlocksRequest) -> Result<u64, PoolError> {
     let mut repaired = Vec::new();
-    for (lba, block) in request.lbas.iter().zip(request.payload.chunks_exact(BLOCK_SIZE)) {
+    for (lba, block) in request.lbas.iter().zip(request.payload.as_chunks::<BLOCK_SIZE>().0) {
         if store.repair_in_snapshot(snapshot, Lba(*lba), request.payload.slice_ref(block)).await? {
             repaired.push((Lba(*lba), crc32fast::hash(block)));
         }

@@ -341,7 +341,7 @@ fn decode_append(append: Append) -> Result<AppendEntriesRequest<Config>, Refusal
         if entry.payload.len() != entry.crcs.len() * BLOCK_SIZE {
             return Err(Refusal::Lengths { index, blocks: entry.crcs.len(), bytes: entry.payload.len() });
         }
-        for (block, (data, expected)) in entry.payload.chunks_exact(BLOCK_SIZE).zip(&entry.crcs).enumerate() {
+        for (block, (data, expected)) in entry.payload.as_chunks::<BLOCK_SIZE>().0.iter().zip(&entry.crcs).enumerate() {
             if crc32fast::hash(data) != *expected && !is_lost_block(data, *expected) {
                 return Err(Refusal::Damaged { index, block });
             }

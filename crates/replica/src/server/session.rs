@@ -178,7 +178,7 @@ async fn check_write(member: &Member, write: wire::Write) -> Result<(Command, Ad
             format!("invalid write: {blocks} checksums for {bytes} bytes; the limit is {MAX_BLOCKS} blocks"),
         ));
     }
-    for (n, (data, expected)) in write.payload.chunks_exact(BLOCK_SIZE).zip(&write.crcs).enumerate() {
+    for (n, (data, expected)) in write.payload.as_chunks::<BLOCK_SIZE>().0.iter().zip(&write.crcs).enumerate() {
         let got = crc32fast::hash(data);
         if got != *expected {
             let lba = write.lba + n as u64;

@@ -22,7 +22,8 @@ pub(super) const NEEDS_SALVAGE: &str =
     "it may have lost acknowledged writes, and cannot regain them; salvage the volume to continue";
 
 /// A mirror is healthy when all its legs are.
-pub(super) fn device_status(device: &DeviceStats) -> DeviceStatus {
+/// A failing device stays healthy, because its pool must still be able to hand its replicas over and be removed.
+pub(super) fn device_status(device: &DeviceStats, is_failing: bool) -> DeviceStatus {
     let leg = |side: &SideStats| SideStatus {
         path: side.name.clone(),
         detail: match &side.state {
@@ -40,11 +41,15 @@ pub(super) fn device_status(device: &DeviceStats) -> DeviceStatus {
     };
     let sides: Vec<SideStatus> = device.sides.iter().map(leg).collect();
     let problems = sides.iter().map(|side| side.detail.clone()).filter(|detail| !detail.is_empty());
-    let problems: Vec<String> = device.fenced.iter().cloned().chain(problems).collect();
+    let mut problems: Vec<String> = device.fenced.iter().cloned().chain(problems).collect();
+    let healthy = problems.is_empty();
+    if is_failing {
+        problems.push(String::from("it may be failing, because it had many bad blocks within an hour; replace it"));
+    }
     DeviceStatus {
         path: device.name.clone(),
         bytes: device.capacity_bytes,
-        healthy: problems.is_empty(),
+        healthy,
         detail: problems.join("; "),
         sides,
         bad_blocks: device.bad_blocks,

@@ -87,7 +87,7 @@ fn from_wire(reply: &LeafReply) -> Option<LeafCopy> {
         return None;
     }
     let mut blocks = vec![None; BLOCKS];
-    for (at, block) in reply.mapped.iter().zip(reply.payload.chunks_exact(BLOCK_SIZE)) {
+    for (at, block) in reply.mapped.iter().zip(reply.payload.as_chunks::<BLOCK_SIZE>().0) {
         *blocks.get_mut(*at as usize)? = Some(reply.payload.slice_ref(block));
     }
     Some(LeafCopy { applied: reply.applied, blocks })

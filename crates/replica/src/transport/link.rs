@@ -351,7 +351,7 @@ impl Link {
         // Small messages get through, and appends do not: typically a wrong MTU.
         let count = |probes: u32| (probes > 0).then(|| probes.saturating_add(1));
         let waiting = established(&lane.appends).and_then(|appends| {
-            appends.responses.stalled_for.fetch_update(Ordering::Relaxed, Ordering::Relaxed, count).ok()
+            appends.responses.stalled_for.try_update(Ordering::Relaxed, Ordering::Relaxed, count).ok()
         });
         let mut health = self.health();
         let has_fast_disks = health.report().is_some_and(|report| report.latency().write < Some(probe::TIMEOUT / 10));

@@ -48,8 +48,8 @@ fn find(device: &Path, blocks: &[Bytes]) -> Vec<u64> {
     let mut piece = vec![0; 1 << 20];
     for at in (0..file.metadata().unwrap().len()).step_by(piece.len()) {
         file.read_exact_at(&mut piece, at).unwrap();
-        for (n, found) in piece.chunks_exact(BLOCK_SIZE).enumerate() {
-            if let Some(lba) = by_start.get(&found[..8]).filter(|lba| blocks[**lba] == found) {
+        for (n, found) in piece.as_chunks::<BLOCK_SIZE>().0.iter().enumerate() {
+            if let Some(lba) = by_start.get(&found[..8]).filter(|lba| blocks[**lba] == found[..]) {
                 offsets[*lba] = at + (n * BLOCK_SIZE) as u64;
             }
         }

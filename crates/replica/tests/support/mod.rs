@@ -398,7 +398,7 @@ impl Client {
 /// A block whose contents are derived from its address and version.
 pub fn block(lba: u64, version: u64) -> Bytes {
     let mut data = vec![0u8; BLOCK_SIZE];
-    for (n, chunk) in data.chunks_exact_mut(8).enumerate() {
+    for (n, chunk) in data.as_chunks_mut::<8>().0.iter_mut().enumerate() {
         let word = lba.wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ version.wrapping_mul(0xff51_afd7_ed55_8ccd) ^ n as u64;
         chunk.copy_from_slice(&word.to_le_bytes());
     }

@@ -14,13 +14,13 @@ pub struct PoolVerdict {
 
 /// Judges a pool by its status.
 pub fn judge_pool(status: &PoolStatus) -> PoolVerdict {
-    let unhealthy = status.devices.iter().filter(|device| !device.healthy);
-    let mut notes: Vec<String> = unhealthy.map(|device| format!("{}: {}", device.path, device.detail)).collect();
+    let troubled = status.devices.iter().filter(|device| !device.healthy || !device.detail.is_empty());
+    let mut notes: Vec<String> = troubled.map(|device| format!("{}: {}", device.path, device.detail)).collect();
     let failed = status.replicas.iter().filter(|replica| replica.role() == ReplicaRole::Failed).count();
     if failed > 0 {
         notes.push(format!("{failed} replicas have failed; see the pool's log"));
     }
-    let is_degraded = !notes.is_empty() || status.duplicate;
+    let is_degraded = status.devices.iter().any(|device| !device.healthy) || failed > 0 || status.duplicate;
     notes.extend(findings::of_pool(status).map(str::to_owned));
     PoolVerdict { is_degraded, notes }
 }

@@ -648,7 +648,7 @@ pub(crate) fn decode_region(bytes: &[u8]) -> Option<Vec<u64>> {
     if body.len() != REGION_WORDS * 8 {
         return None;
     }
-    Some(body.chunks_exact(8).filter_map(|word| word.try_into().ok().map(u64::from_le_bytes)).collect())
+    Some(body.as_chunks::<8>().0.iter().copied().map(u64::from_le_bytes).collect())
 }
 
 #[cfg(test)]

@@ -125,8 +125,15 @@ impl Mirror {
     /// change to write.
     fn write_labels(&self, label_state: &mut LabelState) -> io::Result<()> {
         let legs = self.legs();
+        let has_two_current = legs.iter().filter(|leg| leg.status() == Status::Current).count() > 1;
         let write = |(at, leg): (usize, &Arc<Leg>)| {
             let (device, label) = (leg.writable()?, label_state.for_leg(at));
+            // A healthy leg that is being replaced keeps its label, as one that is taken out does. If the other legs are
+            // lost during the resilver, the administrator can then still start the pool from it.
+            let is_demoted = label.mirror.as_ref().is_some_and(|mirror| !mirror.legs[at].is_current());
+            if is_demoted && leg.status() == Status::Current && has_two_current {
+                return None;
+            }
             let own = PoolDevice::new(Arc::clone(device));
             let failed = Arc::clone(&leg.flush_failed);
             let label = move || write_label(&own, &label).map_err(|error| io::Error::other(error.to_string()));

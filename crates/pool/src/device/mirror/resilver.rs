@@ -95,7 +95,7 @@ impl Mirror {
         }
         // Three steps ensure that the pool opens with the good legs and the new one after any
         // crash:
-        // 1. The labels mark the old leg as not current, while it still receives all writes.
+        // 1. The other legs' labels mark the old leg as not current, while it still receives all writes.
         // 2. The new device gets its label.
         // 3. The other legs' labels name the new device.
         let before = label_state.legs()[at];

@@ -46,7 +46,7 @@ pub(super) struct Event {
 
 /// Reads into disjoint parts of one buffer. A part is a file, an offset in it, and a range of the buffer.
 pub(crate) struct Read<'a, T> {
-    pub(crate) parts: SmallVec<[(BorrowedFd<'a>, u64, Range<usize>); 1]>,
+    pub(crate) parts: SmallVec<(BorrowedFd<'a>, u64, Range<usize>), 1>,
     pub(crate) buffer: AlignedBuf,
     pub(crate) owner: T,
 }
@@ -98,7 +98,7 @@ impl<T: Send + 'static> Context<T> {
 
     /// Starts reads without blocking. `finish` gets those that fail immediately.
     pub(crate) fn submit<'a>(&mut self, reads: impl Iterator<Item = Read<'a, T>>, finish: fn(Finished<T>)) {
-        let mut iocbs = SmallVec::<[Iocb; 8]>::new();
+        let mut iocbs = SmallVec::<Iocb, 8>::new();
         for Read { parts, mut buffer, owner } in reads {
             let Some(slot) = self.free.pop_if(|_| !parts.is_empty()) else {
                 finish(Finished { owner, buffer, result: Err(io::ErrorKind::WouldBlock) });
@@ -122,7 +122,7 @@ impl<T: Send + 'static> Context<T> {
             }));
             self.slots[slot] = Some((Finished { owner, buffer, result: Ok(()) }, parts.len()));
         }
-        let pointers: SmallVec<[*mut Iocb; 8]> = iocbs.iter_mut().map(std::ptr::from_mut).collect();
+        let pointers: SmallVec<*mut Iocb, 8> = iocbs.iter_mut().map(std::ptr::from_mut).collect();
         let mut done = 0;
         while done < pointers.len() {
             let rest = &pointers[done..];

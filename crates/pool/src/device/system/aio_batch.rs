@@ -34,7 +34,7 @@ impl Context {
     /// The memory that the operations name must be valid for them until this returns.
     unsafe fn run(&self, iocbs: &mut [Iocb], results: &mut [io::Result<usize>]) {
         iocbs.iter_mut().enumerate().for_each(|(at, iocb)| iocb.data = at as u64);
-        let pointers: SmallVec<[*mut Iocb; 8]> = iocbs.iter_mut().map(std::ptr::from_mut).collect();
+        let pointers: SmallVec<*mut Iocb, 8> = iocbs.iter_mut().map(std::ptr::from_mut).collect();
         // SAFETY: the control blocks are valid during the call, and the loop below waits for what it starts.
         let submitted = unsafe { libc::syscall(libc::SYS_io_submit, self.0, pointers.len(), pointers.as_ptr()) };
         let (mut left, mut events) = (usize::try_from(submitted).unwrap_or(0), [Event::default(); DEPTH]);
@@ -107,7 +107,7 @@ impl AioBatches {
 
     /// # Safety
     /// As for [`Context::run`].
-    unsafe fn run(&self, mut iocbs: SmallVec<[Iocb; 4]>) -> Transfers {
+    unsafe fn run(&self, mut iocbs: SmallVec<Iocb, 4>) -> Transfers {
         let mut results: Transfers = iocbs.iter().map(|_| Ok(0)).collect();
         let idle = || self.idle.lock().unwrap_or_else(PoisonError::into_inner);
         let reused = idle().pop();

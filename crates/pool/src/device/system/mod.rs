@@ -22,12 +22,12 @@ use smallvec::SmallVec;
 const ENTRIES: u32 = 64;
 
 /// The byte count or the error of each operation of a submission.
-pub(crate) type Transfers = SmallVec<[io::Result<usize>; 4]>;
+pub(crate) type Transfers = SmallVec<io::Result<usize>, 4>;
 
 /// One vectored write.
 pub(crate) struct VectoredWrite<'a> {
     pub(crate) offset: u64,
-    pub(crate) slices: SmallVec<[IoSlice<'a>; 2]>,
+    pub(crate) slices: SmallVec<IoSlice<'a>, 2>,
 }
 
 impl VectoredWrite<'_> {

@@ -42,6 +42,7 @@ use super::Published;
 use crate::blockmap::BlockMap;
 use crate::error::{PoolError, Result};
 use crate::format::changes::Changes;
+use crate::format::checksum::UNKNOWN_CRC;
 use crate::format::integrity::{Integrity, LEAF_LOST, LostTail};
 use crate::format::leaf::LEAF_BLOCKS;
 use crate::invariant::{Invariant, Monitor};
@@ -285,6 +286,13 @@ impl ReplicaState {
 
     pub(crate) fn note_damaged(&mut self, lba: u64, crc: u32) {
         self.damage.note_damaged(lba, crc);
+    }
+
+    /// A relative has lost a block. The review of the list finds out whether this replica shares it.
+    pub(crate) fn suspect_shared(&mut self, lba: u64, crc: u32) {
+        if lba < self.capacity() && crc != UNKNOWN_CRC {
+            self.damage.note_damaged(lba, crc);
+        }
     }
 
     pub(crate) fn forget_damaged(&mut self, lba: u64, crc: u32) {

@@ -139,7 +139,7 @@ pub(crate) fn snapshot_from_wire(snapshot: &HeldSnapshot) -> Result<SnapshotInfo
 }
 
 fn verify_checksums(lba: u64, crcs: &[u32], payload: &Bytes) -> Result<(), ReceiveError> {
-    for (n, (block, expected)) in payload.chunks_exact(BLOCK_SIZE).zip(crcs).enumerate() {
+    for (n, (block, expected)) in payload.as_chunks::<BLOCK_SIZE>().0.iter().zip(crcs).enumerate() {
         let got = crc32fast::hash(block);
         if got != *expected {
             return Err(ReceiveError::Damaged { lba: lba + n as u64, expected: *expected, got });
