@@ -74,8 +74,17 @@ impl HostRecords {
 
     /// Forgets the outdated attachments of a host. Returns their number.
     pub fn readmit(&self, volume: VolumeId, host: &str) -> io::Result<usize> {
+        self.remove_where(volume, host, Record::refuses)
+    }
+
+    /// Forgets all attachments of a host that has no session. Returns their number.
+    pub fn forget(&self, volume: VolumeId, host: &str) -> io::Result<usize> {
+        self.remove_where(volume, host, |_| true)
+    }
+
+    fn remove_where(&self, volume: VolumeId, host: &str, is_chosen: fn(&Record) -> bool) -> io::Result<usize> {
         let mut records = self.list(volume)?;
-        records.retain(|record| record.refuses() && record.attachment.host.eq_ignore_ascii_case(host));
+        records.retain(|record| is_chosen(record) && record.attachment.host.eq_ignore_ascii_case(host));
         records.iter().try_for_each(|record| self.remove(record.id))?;
         if !records.is_empty() {
             self.sync()?;

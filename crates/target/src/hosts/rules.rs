@@ -94,14 +94,25 @@ pub(crate) fn terms(records: &[Record], login: &Attachment) -> Terms {
     if has_candidate(true) && !has_candidate(false) { Terms::NewOnly } else { Terms::Open }
 }
 
+/// The current record that a login takes for its own until it proves to be a new attachment.
+pub(crate) fn absent_predecessor(records: &[Record], login: &Attachment) -> Option<u64> {
+    let absent = candidates(records, login).filter(|record| !record.is_outdated && !record.is_connected);
+    absent.last().map(|record| record.id)
+}
+
 /// The record that a session continues, once it has proved to be a reconnect.
 pub(crate) fn predecessor(records: &[Record], login: &Attachment) -> Option<u64> {
     let current: Vec<&Record> = candidates(records, login).filter(|record| !record.is_outdated).collect();
     match current[..] {
         // The target may not have noticed yet that the earlier connection is dead.
         [only] => Some(only.id),
-        _ => current.iter().rfind(|record| !record.is_connected).map(|record| record.id),
+        _ => absent_predecessor(records, login),
     }
+}
+
+/// Whether any attachment of the session's host is shut out.
+pub(crate) fn has_outdated(records: &[Record], login: &Attachment) -> bool {
+    records.iter().any(|record| record.is_outdated && record.attachment.is_of(&login.host))
 }
 
 /// The namespace id for a new controller. All current paths of a host share it, and no outdated one has it.
@@ -122,7 +133,9 @@ pub(crate) fn namespace(records: &[Record], host: &str) -> u32 {
 /// host can have several controllers on a path, and the others may still return.
 pub(crate) fn replaced(records: &[Record], login: &Attachment) -> Vec<u64> {
     let ended = records.iter().filter(|record| !record.is_connected);
-    let (mut own, others): (Vec<_>, Vec<_>) = ended.partition(|record| record.attachment.is_same_path(login));
+    // A copy of a machine has the name and the ISID of its original, but not its address.
+    let is_own = |record: &&Record| record.attachment.is_same_path(login) && record.attachment.address == login.address;
+    let (mut own, others): (Vec<_>, Vec<_>) = ended.partition(is_own);
     own.sort_by_key(|record| record.is_outdated);
     let others = [others, own.split_off(own.len().min(1))].concat();
     let excess = (records.len() - own.len() + 1).saturating_sub(MAX_RECORDS);
@@ -168,6 +181,17 @@ mod tests {
             assert_eq!(terms(&records, &login), Terms::Open, "{login:?}");
         }
         assert_eq!(replaced(&records, &session("a", LINUX, 2)), [2]);
+    }
+
+    #[test]
+    fn a_copy_of_a_host_does_not_replace_the_record_of_its_original() {
+        let copy = Attachment { address: [10, 0, 0, 9].into(), ..session("a", LINUX, 1) };
+        assert!(replaced(&[absent(1, session("a", LINUX, 1))], &copy).is_empty());
+        assert_eq!(
+            terms(&[outdated(1, session("a", LINUX, 1))], &copy),
+            Terms::Refused,
+            "its address may have changed"
+        );
     }
 
     #[test]

@@ -160,7 +160,7 @@ impl Transaction {
         if concatenation != 0 {
             return Err(Failure::ConcatenationMismatch);
         }
-        let mut offers = list.chunks_exact(64).take(count.into());
+        let mut offers = list.as_chunks::<64>().0.iter().take(count.into());
         let offer = offers.find(|offer| offer[0] == DH_HMAC_CHAP).ok_or(Failure::ProtocolNotUsable)?;
         let hashes = offer[4..34].get(..offer[2].into()).ok_or(Failure::IncorrectPayload)?;
         let groups = offer[34..].get(..offer[3].into()).ok_or(Failure::IncorrectPayload)?;

@@ -54,7 +54,7 @@ fn deallocated(command: &Command, data: &[u8], unit: UnitState) -> Result<Vec<Ra
     if command.dword(11) & DEALLOCATE == 0 {
         return Ok(Vec::new());
     }
-    let ranges = list.chunks_exact(RANGE_LEN).map(|entry| byte_range(le64(entry, 8), le32(entry, 4), unit));
+    let ranges = list.as_chunks::<RANGE_LEN>().0.iter().map(|entry| byte_range(le64(entry, 8), le32(entry, 4), unit));
     let mut ranges = ranges.collect::<Result<Vec<_>, _>>()?;
     ranges.sort_by_key(|range| range.start);
     ranges.dedup_by(|next, kept| {

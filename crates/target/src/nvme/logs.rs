@@ -75,7 +75,7 @@ pub(super) fn discovery(subsystems: &[String], portals: &[SocketAddr]) -> Vec<u8
     paths.hash(&mut generation);
     put(&mut page, 0, (generation.finish() as u32).to_le_bytes());
     put(&mut page, 8, (paths.len() as u64).to_le_bytes());
-    for (entry, (nqn, portal)) in page.chunks_exact_mut(RECORD).skip(1).zip(paths) {
+    for (entry, (nqn, portal)) in page.as_chunks_mut::<RECORD>().0.iter_mut().skip(1).zip(paths) {
         // TCP, the address family, an NVM subsystem, and no secure channel required.
         put(entry, 0, [3, if portal.is_ipv4() { 1 } else { 2 }, 2, 2]);
         // The port id, any controller, and the largest admin queue.

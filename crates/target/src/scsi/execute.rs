@@ -201,12 +201,15 @@ async fn copy_segments<D: BlockDevice>(
 ) -> Result<(), Failure> {
     for segment in segments {
         let (from, to, len) = (segment.from * 512, segment.to * 512, u64::from(segment.blocks) * 512);
-        let mut at = 0;
-        while at < len {
-            let n = CHUNK.min(len - at);
+        // Going forwards would overwrite source blocks that are still needed.
+        let is_backwards = (from..from + len).contains(&to);
+        let mut copied = 0;
+        while copied < len {
+            let n = CHUNK.min(len - copied);
+            let at = if is_backwards { len - copied - n } else { copied };
             let chunk = device.read(from + at, n as u32).await?;
             device.write(to + at, chunk, true).await?;
-            at += n;
+            copied += n;
             done.bytes += n;
         }
         done.segments += 1;
@@ -314,3 +317,21 @@ async fn unmap_all<D: BlockDevice>(unit: &LogicalUnit<D>, list: &[u8]) -> Result
 }
 
 const _: () = assert!(MAX_TRANSFER as u64 * 512 <= u32::MAX as u64, "a transfer's bytes fit the u32 of a read");
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::memory::MemoryDevice;
+
+    #[tokio::test]
+    async fn overlapping_copies_move_the_data_in_both_directions() {
+        let data = bytes::Bytes::from_iter((0..4 * CHUNK).map(|at| (at / 4099) as u8));
+        for (from, to) in [(0, 700), (700, 0)] {
+            let device = MemoryDevice::new(8 * CHUNK, "serial", [1; 16]);
+            device.write(from * 512, data.clone(), true).await.unwrap();
+            let segment = copy::Segment { from, to, blocks: (data.len() / 512).try_into().unwrap() };
+            assert!(copy_segments(&device, &[segment], &mut copy::Progress::default()).await.is_ok());
+            assert!(device.read(to * 512, 4 * CHUNK as u32).await.unwrap() == data, "from {from} to {to}");
+        }
+    }
+}

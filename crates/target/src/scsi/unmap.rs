@@ -24,7 +24,7 @@ pub(super) fn ranges(list: &[u8], capacity: u64) -> Result<Vec<(u64, u32)>, Sens
     let mut out = Vec::with_capacity(descriptors.len() / 16);
     let mut total = 0u64;
     // An incomplete last descriptor is ignored.
-    for d in descriptors.chunks_exact(16) {
+    for d in descriptors.as_chunks::<16>().0 {
         let word = |at: usize| u32::from_be_bytes([d[at], d[at + 1], d[at + 2], d[at + 3]]);
         let lba = u64::from(word(0)) << 32 | u64::from(word(4));
         let blocks = word(8);

@@ -376,6 +376,10 @@ impl<D: BlockDevice> Engine<D> {
                     self.session.reset_by_other(attention, self.next_ack);
                 }
                 Control::Probe(alive) if self.is_active() => {
+                    // The initiator may have given up this connection just now, with a command in transit.
+                    if self.responds_to_probes {
+                        self.probe = Some((self.session.ask_alive(), Instant::now()));
+                    }
                     let _ = alive.send(());
                 }
                 Control::Probe(alive) => self.probe_waiters.push((self.session.ask_alive(), alive)),
@@ -389,8 +393,13 @@ impl<D: BlockDevice> Engine<D> {
     /// another path, and their blocks overwritten since.
     ///
     /// This requires knowing whether the initiator responds to probes at all. It is therefore
-    /// probed once while it is active, and no command waits for that probe.
+    /// probed once while it is active, and no command waits for that probe. A path that fails before
+    /// that goes by the initiator's other paths.
     fn may_start_commands(&mut self) -> bool {
+        if !self.responds_to_probes && !self.is_active() {
+            self.responds_to_probes =
+                self.registration.as_ref().is_some_and(Registration::initiator_responds_to_probes);
+        }
         let needs_first_probe =
             !self.responds_to_probes && self.opened_at.elapsed() >= self.shared.config.idle_threshold();
         if self.probe.is_none() && (needs_first_probe || !self.is_active()) {
@@ -403,7 +412,9 @@ impl<D: BlockDevice> Engine<D> {
     /// the commands, so the probe is repeated.
     fn on_probe_response(&mut self, tag: u32) {
         let Some((_, at)) = self.probe.take_if(|(expected, _)| *expected == tag) else { return };
-        self.responds_to_probes = true;
+        if !std::mem::replace(&mut self.responds_to_probes, true) {
+            self.registration.iter().for_each(Registration::note_probe_response);
+        }
         if at.elapsed() < self.shared.config.idle_threshold() || self.resumed_at.is_none() {
             self.resumed_at = None;
         } else {

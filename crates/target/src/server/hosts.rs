@@ -4,14 +4,19 @@ use std::collections::BTreeSet;
 use std::io;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use ballast_api::VolumeId;
 use tokio::sync::oneshot;
 use tokio::task::spawn_blocking;
+use tokio::time::timeout;
 
 use crate::hosts::HostRecords;
 use crate::hosts::rules::{self, Attachment, Record, Route, Terms};
 use crate::scsi::{Command, io_bytes};
+
+/// How often a session whose I/O is barred looks whether its host has been readmitted.
+const READMISSION_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The attachments of all volumes of a process.
 pub(super) struct Hosts {
@@ -38,6 +43,9 @@ pub(super) struct Visit {
     id: u64,
     attachment: Attachment,
     is_doubted: bool,
+    /// The record of an absent client that this session may continue. Until its [`Arrival`] is known, it has none of its
+    /// own, so that no number of idle reconnects leaves a record that an outdated client could pass as.
+    borrowed: Option<u64>,
 }
 
 /// What the first commands of an iSCSI session show.
@@ -56,6 +64,9 @@ pub(super) struct ArrivalCheck {
     report: Option<oneshot::Sender<Arrival>>,
     is_doubted: bool,
     has_inquired: bool,
+    has_tested: bool,
+    /// Receives a message when the doubt has ended.
+    readmitted: Option<oneshot::Receiver<()>>,
 }
 
 impl Drop for ArrivalCheck {
@@ -74,8 +85,14 @@ impl ArrivalCheck {
             return true;
         }
         self.has_inquired |= matches!(command, Command::Inquiry { .. } | Command::ReportLuns { .. });
+        self.has_tested |= matches!(command, Command::TestUnitReady);
+        if self.readmitted.as_mut().is_some_and(|readmitted| readmitted.try_recv().is_ok()) {
+            self.is_doubted = false;
+        }
         let is_io = io_bytes(command, &[]).is_some();
-        let is_new = matches!(command, Command::ReadCapacity10 | Command::ReadCapacity16 { .. });
+        // An old client reads the capacity too when it is told of an expansion, but it does not probe the disk first.
+        let is_new = matches!(command, Command::ReadCapacity10 | Command::ReadCapacity16 { .. })
+            && (self.has_inquired || self.has_tested);
         if let Some(report) = self.report.take_if(|_| is_io || is_new) {
             _ = report.send(if is_new { Arrival::New } else { Arrival::Reconnect });
             self.is_doubted &= !is_new;
@@ -99,35 +116,48 @@ impl Hosts {
         let records = HostRecords::new(&self.root, target.rsplit(':').next().unwrap_or(target));
         let id = getrandom::u64().map_err(io::Error::from)?;
         self.connected().insert(id);
-        let visit = Visit { hosts: self.clone(), records, id, attachment, is_doubted: false };
+        let visit = Visit { hosts: self.clone(), records, id, attachment, is_doubted: false, borrowed: None };
         spawn_blocking(move || visit.begin()).await.map_err(io::Error::from)?
     }
 }
 
 impl Visit {
-    fn others(&self) -> io::Result<Vec<Record>> {
+    /// The other records, and the lock under which they were marked as connected.
+    fn others(&self) -> io::Result<(Vec<Record>, MutexGuard<'_, BTreeSet<u64>>)> {
         let mut records = self.records.list(self.attachment.volume)?;
         records.retain(|record| record.id != self.id);
         let connected = self.hosts.connected();
         records.iter_mut().for_each(|record| record.is_connected = connected.contains(&record.id));
-        Ok(records)
+        Ok((records, connected))
     }
 
     fn begin(mut self) -> Result<Self, Refusal> {
-        let others = self.others()?;
-        match &mut self.attachment.route {
-            Route::Nvme { namespace, .. } => *namespace = rules::namespace(&others, &self.attachment.host),
-            Route::Iscsi { .. } => match rules::terms(&others, &self.attachment) {
-                Terms::Refused => return Err(Refusal::Outdated),
-                terms => self.is_doubted = terms == Terms::NewOnly,
-            },
+        let (others, mut connected) = self.others()?;
+        let (terms, borrowed) = match self.attachment.route {
+            Route::Nvme { .. } => (Terms::Open, None),
+            Route::Iscsi { .. } => {
+                (rules::terms(&others, &self.attachment), rules::absent_predecessor(&others, &self.attachment))
+            }
+        };
+        if terms == Terms::Refused {
+            return Err(Refusal::Outdated);
         }
-        let stored = self.records.add(self.id, &self.attachment, self.is_doubted).and_then(|()| {
-            rules::replaced(&others, &self.attachment).into_iter().try_for_each(|id| self.records.remove(id))
-        });
-        // On a full disk, hosts must still be able to log in and free space.
-        self.warn_of(stored);
+        connected.extend(borrowed);
+        drop(connected);
+        (self.is_doubted, self.borrowed) = (terms == Terms::NewOnly, borrowed);
+        if let Route::Nvme { namespace, .. } = &mut self.attachment.route {
+            *namespace = rules::namespace(&others, &self.attachment.host);
+        }
+        if borrowed.is_none() {
+            // On a full disk, hosts must still be able to log in and free space.
+            self.warn_of(self.store(&others));
+        }
         Ok(self)
+    }
+
+    fn store(&self, others: &[Record]) -> io::Result<()> {
+        self.records.add(self.id, &self.attachment, self.is_doubted)?;
+        rules::replaced(others, &self.attachment).into_iter().try_for_each(|id| self.records.remove(id))
     }
 
     fn warn_of(&self, result: io::Result<()>) {
@@ -156,31 +186,85 @@ impl Visit {
 
     /// The check for an iSCSI session, and a future that records its result. That ends when the check is dropped.
     pub(super) fn check_arrival(self) -> (ArrivalCheck, impl Future<Output = Option<Self>>) {
-        let (report, arrival) = oneshot::channel();
-        let check = ArrivalCheck { report: Some(report), is_doubted: self.is_doubted, has_inquired: false };
+        let ((report, mut arrival), (mut readmit, readmitted)) = (oneshot::channel(), oneshot::channel());
+        let check = ArrivalCheck {
+            report: Some(report),
+            is_doubted: self.is_doubted,
+            has_inquired: false,
+            has_tested: false,
+            readmitted: Some(readmitted),
+        };
         let recorded = async move {
-            let Ok(arrival) = arrival.await else { return Some(self) };
-            let record = move || {
-                self.warn_of(self.record_arrival(arrival));
-                self
+            let mut visit = self;
+            // An idle client can be readmitted before its first I/O.
+            let arrival = loop {
+                if !visit.is_doubted {
+                    break arrival.await;
+                }
+                if let Ok(arrival) = timeout(READMISSION_INTERVAL, &mut arrival).await {
+                    break arrival;
+                }
+                visit = visit.update(Self::resume_if_readmitted).await?;
+                if !visit.is_doubted {
+                    _ = readmit.send(());
+                    return Some(visit);
+                }
             };
-            spawn_blocking(record).await.ok()
+            let Ok(arrival) = arrival else { return Some(visit) };
+            visit = visit.update(move |visit| visit.record_arrival(arrival)).await?;
+            while visit.is_doubted {
+                if timeout(READMISSION_INTERVAL, readmit.closed()).await.is_ok() {
+                    return Some(visit);
+                }
+                visit = visit.update(Self::resume_if_readmitted).await?;
+            }
+            _ = readmit.send(());
+            Some(visit)
         };
         (check, recorded)
     }
 
-    fn record_arrival(&self, arrival: Arrival) -> io::Result<()> {
-        match (arrival, self.is_doubted) {
-            (Arrival::New, true) => self.records.confirm(self.id),
-            (Arrival::New, false) => Ok(()),
-            (Arrival::Reconnect, true) => {
+    async fn update(mut self, change: impl FnOnce(&mut Self) -> io::Result<()> + Send + 'static) -> Option<Self> {
+        let update = move || {
+            let result = change(&mut self);
+            self.warn_of(result);
+            self
+        };
+        spawn_blocking(update).await.ok()
+    }
+
+    fn record_arrival(&mut self, arrival: Arrival) -> io::Result<()> {
+        match (arrival, self.borrowed.take()) {
+            (Arrival::New, Some(borrowed)) => {
+                self.hosts.connected().remove(&borrowed);
+                let others = self.others()?.0;
+                self.store(&others)
+            }
+            (Arrival::Reconnect, Some(borrowed)) => {
+                self.hosts.connected().remove(&self.id);
+                self.id = borrowed;
+                Ok(())
+            }
+            (Arrival::New, None) if self.is_doubted => {
+                self.is_doubted = false;
+                self.records.confirm(self.id)
+            }
+            (Arrival::New, None) => Ok(()),
+            (Arrival::Reconnect, None) if self.is_doubted => {
                 tracing::warn!(host = self.attachment.host, "all I/O fails: {}", Refusal::Outdated);
                 Ok(())
             }
-            (Arrival::Reconnect, false) => {
-                rules::predecessor(&self.others()?, &self.attachment).map_or(Ok(()), |id| self.records.remove(id))
+            (Arrival::Reconnect, None) => {
+                let others = self.others()?.0;
+                rules::predecessor(&others, &self.attachment).map_or(Ok(()), |id| self.records.remove(id))
             }
         }
+    }
+
+    fn resume_if_readmitted(&mut self) -> io::Result<()> {
+        let records = self.records.list(self.attachment.volume)?;
+        self.is_doubted = rules::has_outdated(&records, &self.attachment);
+        if self.is_doubted { Ok(()) } else { self.records.add(self.id, &self.attachment, false) }
     }
 
     /// Forgets the attachment, because its host has ended it.
@@ -191,6 +275,6 @@ impl Visit {
 
 impl Drop for Visit {
     fn drop(&mut self) {
-        self.hosts.connected().remove(&self.id);
+        self.hosts.connected().retain(|id| *id != self.id && Some(*id) != self.borrowed);
     }
 }

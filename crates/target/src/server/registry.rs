@@ -70,6 +70,7 @@ struct SessionHandle {
     chap_user: Option<String>,
     control: mpsc::UnboundedSender<Control>,
     ended: watch::Receiver<()>,
+    responds_to_probes: bool,
 }
 
 impl SessionHandle {
@@ -107,6 +108,20 @@ pub(super) struct Registration<D> {
     pub(super) port: Arc<InitiatorPort>,
     id: u64,
     _ended: watch::Sender<()>,
+}
+
+impl<D> Registration<D> {
+    pub(super) fn note_probe_response(&self) {
+        let mut sessions = self.target.lock();
+        sessions.list.iter_mut().filter(|own| own.id == self.id).for_each(|own| own.responds_to_probes = true);
+    }
+
+    /// Whether the initiator has responded to a probe in any of its sessions.
+    pub(super) fn initiator_responds_to_probes(&self) -> bool {
+        let sessions = self.target.lock();
+        let own = sessions.list.iter().find(|own| own.id == self.id).map(|own| &own.info.initiator);
+        sessions.list.iter().any(|other| other.responds_to_probes && Some(&other.info.initiator) == own)
+    }
 }
 
 impl<D> Drop for Registration<D> {
@@ -461,7 +476,15 @@ impl<D: BlockDevice> Shared<D> {
         let (ended_tx, ended) = watch::channel(());
         let port = Arc::new(InitiatorPort::new(&info.initiator, info.isid));
         let chap_user = chap_user.map(str::to_owned);
-        sessions.list.push(SessionHandle { id, port: port.clone(), info, chap_user, control, ended });
+        sessions.list.push(SessionHandle {
+            id,
+            port: port.clone(),
+            info,
+            chap_user,
+            control,
+            ended,
+            responds_to_probes: false,
+        });
         Ok((Registration { target: target.clone(), port, id, _ended: ended_tx }, messages))
     }
 

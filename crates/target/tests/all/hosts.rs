@@ -43,6 +43,8 @@ impl Rig {
 
     async fn attach(&self, isid: u8) -> Initiator {
         let mut initiator = Initiator::ready(self.address, HOST, isid, "").await;
+        // Like libiscsi, it tests the disk until no unit attention is left.
+        assert_eq!(initiator.command(cdb(&[0]), &[], 0).await.status, 0);
         assert_eq!(initiator.command(cdb(&[0x25]), &[], 8).await.status, 0);
         initiator
     }
@@ -81,6 +83,59 @@ async fn a_reconnect_with_a_new_isid_gets_no_io_but_a_new_attachment_does() {
     rig.expect_records(1, 3).await;
     rig.lose(fresh).await;
     Initiator::ready(rig.address, HOST, 5, "").await.write(0, &[2; 512]).await;
+}
+
+#[tokio::test]
+async fn an_old_client_cannot_pass_as_a_successor_that_has_reconnected_idly() {
+    let rig = Rig::start().await;
+    rig.lose(rig.attach(1).await).await;
+    rig.records.outdate().unwrap();
+    let successor = rig.attach(2).await;
+    rig.expect_records(1, 1).await;
+    rig.lose(successor).await;
+    let idle = Initiator::ready(rig.address, HOST, 3, "").await;
+    assert_eq!(rig.records.hosts(rig.volume()).unwrap().len(), 2, "a crash now leaves no further record");
+    let mut old = Initiator::ready(rig.address, HOST, 4, "").await;
+    assert_eq!(old.command(rw16(0x8a, 0, 1), &[1; 512], 512).await.code(), NO_ACCESS);
+    idle.logout().await;
+    rig.expect_records(0, 2).await;
+}
+
+#[tokio::test]
+async fn an_old_client_that_only_reads_the_new_capacity_gets_no_io_until_it_is_readmitted() {
+    let rig = Rig::start().await;
+    rig.lose(rig.attach(1).await).await;
+    rig.records.outdate().unwrap();
+    let mut old = Initiator::login(rig.address, HOST, 2, Some(IQN), "").await.unwrap();
+    assert_eq!(old.command(cdb(&[0x25]), &[], 8).await.code(), 0x2900);
+    assert_eq!(old.command(cdb(&[0x25]), &[], 8).await.status, 0);
+    assert_eq!(old.command(rw16(0x8a, 0, 1), &[1; 512], 512).await.code(), NO_ACCESS);
+    assert_eq!(rig.records.readmit(rig.volume(), HOST).unwrap(), 2);
+    rig.expect_records(1, 0).await;
+    let resumed = async { while old.command(rw16(0x8a, 0, 1), &[1; 512], 512).await.status != 0 {} };
+    tokio::time::timeout(std::time::Duration::from_secs(60), resumed).await.unwrap();
+}
+
+#[tokio::test]
+async fn an_idle_client_that_is_readmitted_is_recorded_again() {
+    let rig = Rig::start().await;
+    rig.lose(rig.attach(1).await).await;
+    rig.records.outdate().unwrap();
+    let _idle = Initiator::ready(rig.address, HOST, 2, "").await;
+    assert_eq!(rig.records.readmit(rig.volume(), HOST).unwrap(), 2);
+    rig.expect_records(1, 0).await;
+}
+
+#[tokio::test]
+async fn a_reconnect_that_begins_with_the_new_capacity_continues_its_attachment() {
+    let rig = Rig::start().await;
+    rig.lose(rig.attach(1).await).await;
+    let mut resized = Initiator::login(rig.address, HOST, 2, Some(IQN), "").await.unwrap();
+    assert_eq!(resized.command(cdb(&[0x25]), &[], 8).await.code(), 0x2900);
+    assert_eq!(resized.command(cdb(&[0x25]), &[], 8).await.status, 0);
+    resized.write(0, &[1; 512]).await;
+    resized.logout().await;
+    rig.expect_records(0, 0).await;
 }
 
 #[tokio::test]

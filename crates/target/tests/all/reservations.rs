@@ -106,6 +106,20 @@ async fn mutual_preemption_does_not_deadlock() {
 }
 
 #[tokio::test]
+async fn a_superseded_target_does_not_confirm_a_reservation() {
+    let (_server, address, device) = serve(|_| {}).await;
+    let mut me = Initiator::ready(address, "iqn.me", 1, "").await;
+    assert_eq!(reserve_out(&mut me, REGISTER_IGNORE, 0, 0, 1).await, 0);
+    assert_eq!(reserve_out(&mut me, RESERVE, 3, 1, 0).await, 0);
+    device.fail(ballast_client::DeviceError::Fenced);
+    // This changes nothing, but the target must still ask the leader.
+    let list = [1_u64.to_be_bytes(), [0; 8], [0; 8]].concat();
+    me.start(cdb(&[0x5f, RESERVE, 3, 0, 0, 0, 0, 0, 24]), &list, 0, 4096).await;
+    let last = me.recv_until_closed().await;
+    assert_eq!(Vec::from_iter(last.iter().map(|pdu| opcode_of(&pdu.bhs))), [opcode::ASYNC_MESSAGE]);
+}
+
+#[tokio::test]
 async fn persistent_reservations_outlive_the_session_and_reserve_does_not() {
     let (server, address, _) = serve(|_| {}).await;
     let mut other = Initiator::ready(address, "iqn.other", 1, "").await;

@@ -348,6 +348,34 @@ async fn command_after_a_silence_starts_only_after_a_probe_response() {
     late.write(0, &[2; 512]).await;
 }
 
+/// Sends a write, and checks that the target asks for a sign of life instead of executing it.
+async fn expect_write_to_wait(late: &mut Initiator, other: &mut Initiator) {
+    other.write(0, &[3; 512]).await;
+    late.start(rw16(0x8a, 0, 1), &[2; 512], 0, 512).await;
+    assert_eq!(itt_of(&late.recv().await.unwrap().bhs), RESERVED_TAG);
+    for _ in 0..20 {
+        assert_eq!(other.read(0, 512).await, [3; 512]);
+    }
+}
+
+#[tokio::test]
+async fn a_reconnect_without_a_silence_holds_back_the_old_connection() {
+    let (_server, address, _) = serve(|c| c.nop_interval = Duration::from_secs(6)).await;
+    let mut late = Initiator::ready(address, "iqn.i", 1, "").await;
+    pass_first_probe(&mut late).await;
+    let mut other = Initiator::ready(address, "iqn.i", 2, "").await;
+    expect_write_to_wait(&mut late, &mut other).await;
+}
+
+#[tokio::test]
+async fn a_path_that_fails_before_its_first_probe_is_held_back_too() {
+    let (_server, address, _) = serve(|c| c.nop_interval = Duration::from_secs(6)).await;
+    let mut other = Initiator::ready(address, "iqn.i", 2, "").await;
+    let mut late = Initiator::ready(address, "iqn.i", 1, "").await;
+    pass_first_probe(&mut other).await;
+    expect_write_to_wait(&mut late, &mut other).await;
+}
+
 #[tokio::test]
 async fn shutdown_does_not_wait_for_initiators_that_ignore_the_logout_request() {
     let (server, address, _) = serve(|c| c.logout_grace = Duration::from_millis(20)).await;

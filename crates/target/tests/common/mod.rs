@@ -130,6 +130,7 @@ impl BlockDevice for GatedDevice {
     }
 
     async fn extents(&self, offset: u64, len: u64) -> Result<Vec<Extent>, DeviceError> {
+        self.check()?;
         self.memory.extents(offset, len).await
     }
 

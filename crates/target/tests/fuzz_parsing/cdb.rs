@@ -42,7 +42,7 @@ pub fn data_for(rng: &mut Rng, command: &Command, len: usize) -> Bytes {
             data[..2].copy_from_slice(&list_len.to_be_bytes());
             data[2..4].copy_from_slice(&descriptors_len.to_be_bytes());
             data[4..].fill(0);
-            for descriptor in data[8..].chunks_exact_mut(16) {
+            for descriptor in data[8..].as_chunks_mut::<16>().0 {
                 descriptor[6..8].copy_from_slice(&(rng.below(BLOCKS + 8) as u16).to_be_bytes());
                 descriptor[11] = rng.byte();
             }

@@ -190,14 +190,20 @@ impl Reservations {
         Completion { abort, ..Completion::good() }
     }
 
-    /// Saves the in-memory state again if the outcome of the last save is unknown.
+    /// Saves the in-memory state again if the outcome of the last save is unknown. Fails if another target has taken over, and
+    /// may have changed the state.
     async fn resolve_doubt<D: BlockDevice>(&self, device: &D, in_doubt: &mut SaveInDoubt) -> Result<(), DeviceError> {
         if in_doubt.0 {
             let state = encode(&self.lock().state);
             device.save_state(state).await?;
             in_doubt.0 = false;
+            return Ok(());
         }
-        Ok(())
+        // The leader checks the epoch of any query. Damage to that block is no concern here.
+        match device.extents(0, 512).await {
+            Err(error @ (DeviceError::Fenced | DeviceError::Unavailable(_))) => Err(error),
+            _ => Ok(()),
+        }
     }
 
     /// RESERVE(6), RESERVE(10).
