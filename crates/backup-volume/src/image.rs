@@ -131,6 +131,12 @@ impl Image {
             return Self::open(path, is_raw)
                 .and_then(|image| if image.len == len { Ok(image) } else { Err(ImageError::WrongLength(len)) });
         }
+        // Other errors do not count, because the shell may have had more rights than this process.
+        if opened.file_type().is_block_device()
+            && let Err(busy @ ImageError::Busy) = Self::open(Path::new("/dev/stdin"), true)
+        {
+            return Err(busy);
+        }
         let mut image = Self { file, opened, len, stream_head: Some(Vec::new()) };
         let head = image.read(0..len.min(512))?;
         if !is_raw {

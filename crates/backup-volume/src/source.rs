@@ -182,7 +182,7 @@ fn verify(reply: ReadReply, ranges: &[BlockRange]) -> Result<Bytes, Status> {
             reply.payload.len()
         )));
     }
-    for (lba, (block, crc)) in lbas.zip(reply.payload.chunks_exact(BLOCK_SIZE).zip(&reply.crcs)) {
+    for (lba, (block, crc)) in lbas.zip(reply.payload.as_chunks::<BLOCK_SIZE>().0.iter().zip(&reply.crcs)) {
         if crc32fast::hash(block) != *crc {
             return Err(Status::data_loss(format!("block {lba} was corrupted in transit")));
         }

@@ -62,6 +62,7 @@ impl Repository {
                 name,
                 is_complete,
                 snapshot_id,
+                taken_ms: summary.taken_ms,
             })
         };
         Ok(records.iter().filter_map(known).collect())

@@ -172,6 +172,9 @@ pub struct KnownBackup {
     pub is_complete: bool,
     /// The UUID of its snapshot, or `None` if it is a backup of another volume.
     pub snapshot_id: Option<String>,
+    /// When its snapshot was taken, in milliseconds since 1970.
+    #[doc(hidden)]
+    pub taken_ms: u64,
 }
 
 /// The result of deleting a backup.

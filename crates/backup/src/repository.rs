@@ -118,6 +118,12 @@ impl Repository {
         self.names_in(layout::BACKUPS).await
     }
 
+    /// [`Self::names`], each with a text that changes if its manifest is replaced.
+    #[doc(hidden)]
+    pub async fn names_with_versions(&self) -> Result<BTreeMap<BackupName, String>> {
+        self.list_records(layout::BACKUPS).await
+    }
+
     /// Reads every manifest.
     pub async fn list(&self) -> Result<Listing> {
         let mut listing = Listing::default();

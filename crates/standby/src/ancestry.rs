@@ -1,12 +1,14 @@
 //! What a checkpoint says about its origin. It orders journals without clocks, and outlasts the older checkpoints.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::fmt;
 
-use ballast_backup::{BackupInfo, Position};
+use ballast_backup::{BackupInfo, KnownBackup, Position};
 
 /// Its value is a time, and then the suffixes of journals, separated by spaces.
 pub(crate) const ANCESTRY_LABEL: &str = "ballast.ancestry";
+/// Its value names backups that came before the checkpoint, although they are dated later.
+pub(crate) const EARLIER_LABEL: &str = "ballast.earlier";
 /// A label's value has at most 1024 bytes.
 const MAX_JOURNALS: usize = 64;
 
@@ -56,7 +58,32 @@ impl fmt::Display for Ancestry {
     }
 }
 
-/// Removes the sets of checkpoints that only a wrong clock has dated after those of a later journal.
+/// The dates and snapshots of a volume's backups that were complete before a journal began, latest first.
+#[derive(Debug, Default)]
+pub(crate) struct EarlierBackups(Vec<(u64, String)>);
+
+impl EarlierBackups {
+    pub(crate) fn new(known: Vec<KnownBackup>) -> Self {
+        let complete = known.into_iter().filter(|backup| backup.is_complete);
+        let mut backups = Vec::from_iter(complete.filter_map(|backup| Some((backup.taken_ms, backup.snapshot_id?))));
+        backups.sort_by(|one, other| other.cmp(one));
+        backups.truncate(MAX_JOURNALS);
+        Self(backups)
+    }
+
+    /// The [`EARLIER_LABEL`] of a checkpoint with this date, if it needs one.
+    pub(crate) fn label(&self, taken_ms: u64) -> Option<String> {
+        let misdated = self.0.iter().filter(|(date_ms, _)| *date_ms > taken_ms);
+        Some(Vec::from_iter(misdated.map(|(_, snapshot)| short(snapshot))).join(" ")).filter(|it| !it.is_empty())
+    }
+}
+
+/// The start of a snapshot's UUID, which has 48 bits.
+fn short(snapshot_id: &str) -> &str {
+    snapshot_id.get(..13).unwrap_or(snapshot_id)
+}
+
+/// Removes the sets of backups that only a wrong clock has dated after the checkpoints of a later journal.
 pub(crate) fn drop_misdated(sets: &mut Vec<Vec<&BackupInfo>>) {
     let mut succeeded_ms = HashMap::new();
     for backup in sets.iter().map(|set| set[0]) {
@@ -65,9 +92,12 @@ pub(crate) fn drop_misdated(sets: &mut Vec<Vec<&BackupInfo>>) {
             *first_ms = backup.snapshot.taken_ms.min(*first_ms);
         }
     }
+    let labels = sets.iter().filter_map(|set| set[0].labels.get(EARLIER_LABEL));
+    let earlier: HashSet<String> = labels.flat_map(|label| label.split(' ')).map(String::from).collect();
     let is_misdated = |backup: &BackupInfo| {
         let first_ms = backup.journal().and_then(|position| succeeded_ms.get(&position.suffix()));
         first_ms.is_some_and(|first_ms| *first_ms < backup.snapshot.taken_ms)
+            || earlier.contains(short(&backup.snapshot.snapshot_id))
     };
     sets.retain(|set| !is_misdated(set[0]));
 }

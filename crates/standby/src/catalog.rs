@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use ballast_backup::{BackupInfo, BackupName, Repository};
+use ballast_backup::{BackupInfo, BackupName, Position, Repository};
 use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
 
@@ -30,6 +30,28 @@ pub struct Origin {
 }
 
 impl Origin {
+    /// How the default names of its backups begin. The names of one series sort by their time.
+    fn series(&self) -> Vec<String> {
+        match &self.volume_name {
+            // Local mode has one series for backups, and one for checkpoints.
+            Some(name) => vec![format!("{name}-2"), format!("{name}.ship.2")],
+            None => vec![self.prefix.clone()],
+        }
+    }
+
+    /// Whether `name` is a default name of the series that begins with `prefix`.
+    fn is_in_series(&self, prefix: &str, name: &BackupName) -> bool {
+        // The rest of a local date follows. The names of a volume `db-2` begin like those of `db`.
+        let is_dated =
+            |rest: &str| rest.split_once('-').is_some_and(|(day, _)| day.len() == 7 && day.parse::<u32>().is_ok());
+        name.as_str().strip_prefix(prefix).is_some_and(|rest| self.volume_name.is_none() || is_dated(rest))
+    }
+
+    /// Whether a backup of this volume could get this name by default.
+    pub(crate) fn has_default_name(&self, name: &BackupName) -> bool {
+        self.series().iter().any(|prefix| self.is_in_series(prefix, name))
+    }
+
     /// Whether the backup is of any volume that has had this name.
     fn names(&self, backup: &BackupInfo) -> bool {
         backup.name.as_str().starts_with(&self.prefix)
@@ -44,22 +66,31 @@ impl Origin {
 pub struct Catalog {
     backups: BTreeMap<BackupName, BackupInfo>,
     damaged: Vec<BackupName>,
+    /// As of the last listing. A name can be deleted and used again between two listings.
+    versions: BTreeMap<BackupName, String>,
+    /// The latest date of the backups that [`Self::ignore`] has left out.
+    ignored_ms: Option<u64>,
 }
 
 impl FromIterator<BackupInfo> for Catalog {
     fn from_iter<T: IntoIterator<Item = BackupInfo>>(backups: T) -> Self {
-        Self { backups: backups.into_iter().map(|backup| (backup.name.clone(), backup)).collect(), damaged: Vec::new() }
+        Self { backups: backups.into_iter().map(|backup| (backup.name.clone(), backup)).collect(), ..Self::default() }
     }
 }
 
 impl Catalog {
-    /// Lists the repository, and reads the manifests that are new since the last call.
+    /// Lists the repository, and reads the manifests that are new or replaced since the last call.
     pub async fn refresh(&mut self, repository: &Repository, prefixes: &[String]) -> Result<(), ballast_backup::Error> {
-        let mut names = repository.names().await?;
-        names.retain(|name| prefixes.iter().any(|prefix| name.as_str().starts_with(prefix)));
-        self.backups.retain(|name, _| names.binary_search(name).is_ok());
-        names.retain(|name| !self.backups.contains_key(name));
+        let mut versions = repository.names_with_versions().await?;
+        versions.retain(|name, _| prefixes.iter().any(|prefix| name.as_str().starts_with(prefix)));
+        // Merges rewrite the manifests of checkpoints often, and their names are never used again.
+        self.backups.retain(|name, backup| {
+            versions.get(name).is_some_and(|now| backup.journal().is_some() || self.versions.get(name) == Some(now))
+        });
+        let names = Vec::from_iter(versions.keys().filter(|name| !self.backups.contains_key(name)).cloned());
+        self.versions = versions;
         self.damaged.clear();
+        self.ignored_ms = None;
         for names in names.chunks(READS_IN_FLIGHT) {
             let reads: Vec<_> = names.iter().map(|name| repository.describe(name)).collect();
             for (name, result) in names.iter().zip(join_all(reads).await) {
@@ -90,14 +121,9 @@ impl Catalog {
         &self.damaged
     }
 
-    /// An unreadable manifest that may show the volume between these instants. Default names sort by their time.
-    pub(crate) fn damaged_between(&self, origin: &Origin, after_ms: u64, until_ms: Option<u64>) -> Option<&BackupName> {
-        let between = |prefix: &str| self.damaged_with_prefix(origin, prefix, after_ms, until_ms);
-        match &origin.volume_name {
-            // Local mode has one series of names for backups, and one for checkpoints.
-            Some(name) => between(&format!("{name}-2")).or_else(|| between(&format!("{name}.ship.2"))),
-            None => between(&origin.prefix),
-        }
+    /// The unreadable manifests that may show the volume between these instants, as far as their names tell.
+    pub(crate) fn damaged_between(&self, origin: &Origin, after_ms: u64, until_ms: Option<u64>) -> Vec<&BackupName> {
+        origin.series().iter().flat_map(|it| self.damaged_with_prefix(origin, it, after_ms, until_ms)).collect()
     }
 
     fn damaged_with_prefix(
@@ -106,16 +132,43 @@ impl Catalog {
         prefix: &str,
         after_ms: u64,
         until_ms: Option<u64>,
-    ) -> Option<&BackupName> {
+    ) -> Vec<&BackupName> {
         let mut named = self.named(origin);
         named.retain(|backup| backup.name.as_str().starts_with(prefix));
         let before = named.iter().rfind(|backup| backup.snapshot.taken_ms <= after_ms);
         let after = named.iter().find(|backup| until_ms.is_some_and(|until| backup.snapshot.taken_ms > until));
-        self.damaged.iter().find(|name| {
-            name.as_str().starts_with(prefix)
+        let is_between = |name: &&BackupName| {
+            origin.is_in_series(prefix, name)
                 && before.is_none_or(|backup| backup.name < **name)
                 && after.is_none_or(|backup| **name < backup.name)
-        })
+        };
+        self.damaged.iter().filter(is_between).collect()
+    }
+
+    /// Whether this is a default name of a local volume that has a readable backup.
+    pub(crate) fn is_default_name(&self, name: &BackupName) -> bool {
+        let origin = |backup: &BackupInfo| Origin {
+            volume_name: Some(backup.snapshot.volume_name.clone()),
+            ..Origin::default()
+        };
+        self.backups().any(|backup| origin(backup).has_default_name(name))
+    }
+
+    /// Whether the journal of `other` came before that of `own`.
+    pub(crate) fn is_ancestor(&self, other: Position, own: Position) -> bool {
+        let mut checkpoints = self.backups().filter(|it| it.journal().is_some_and(|at| at.suffix() == own.suffix()));
+        checkpoints.any(|checkpoint| Ancestry::of(checkpoint).has(other))
+    }
+
+    /// Leaves out the backups of these snapshots, until the next refresh.
+    pub(crate) fn ignore(&mut self, snapshot_ids: &[String]) {
+        let ignored = self.backups.extract_if(.., |_, backup| snapshot_ids.contains(&backup.snapshot.snapshot_id));
+        self.ignored_ms = ignored.map(|(_, backup)| backup.snapshot.taken_ms).max().max(self.ignored_ms);
+    }
+
+    /// The date of an ignored backup that is dated after this instant.
+    pub(crate) fn ignored_after(&self, instant_ms: u64) -> Option<u64> {
+        self.ignored_ms.filter(|ignored_ms| *ignored_ms > instant_ms)
     }
 
     /// Oldest first, whatever their volume's id.
@@ -181,10 +234,14 @@ mod tests {
     fn a_damaged_manifest_is_found_under_both_kinds_of_local_names() {
         let origin = Origin { volume_name: Some(String::from("v")), ..Origin::default() };
         let is_found = |name: &str| {
-            Catalog::default().with_damaged(vec![name.parse().unwrap()]).damaged_between(&origin, 0, None).is_some()
+            !Catalog::default().with_damaged(vec![name.parse().unwrap()]).damaged_between(&origin, 0, None).is_empty()
         };
-        let names =
-            ["v-20270105-090000", "v.ship.20270105-090000.j4384ad060d1f", "v2.ship.20270105-090000.j4384ad060d1f"];
-        assert_eq!(names.map(is_found), [true, true, false]);
+        let names = [
+            "v-20270105-090000",
+            "v.ship.20270105-090000.j4384ad060d1f",
+            "v2.ship.20270105-090000.j4384ad060d1f",
+            "v-2-20270105-090000",
+        ];
+        assert_eq!(names.map(is_found), [true, true, false, false]);
     }
 }

@@ -46,6 +46,9 @@ pub enum Error {
     SourceReplaced(String),
     #[error("a backup is dated {}, which is in the future; check both sites' clocks", rfc3339(*.0))]
     Clock(u64),
+    /// The source's clock went back over the date of a backup, which may therefore be older or newer than the standby.
+    #[error("the source's clock went back, so the backup of {} may be older or newer than this standby, and is not followed; delete it to go on without it", rfc3339(*.0))]
+    Misdated(u64),
     #[error("the standby holds no whole backup yet")]
     Empty,
     #[error("the standby has not been rewound to {}", rfc3339(*.0))]
@@ -67,7 +70,7 @@ pub enum Error {
     Diverged(VolumeId),
     #[error("the source cannot upload: {0}")]
     SourceFailing(String),
-    #[error("volume {volume} has {blocks} unreadable block(s); create a new standby, or repair them from a backup")]
+    #[error("volume {volume} has {blocks} unreadable block(s); create a new standby")]
     LostBlocks { volume: VolumeId, blocks: u64 },
     #[error(
         "{0} has a checkpoint that the rest of its group lacks; if this lasts, the group has changed at the source, so \
@@ -131,7 +134,7 @@ impl Error {
             Self::SourceFailing(_) => Cause::SourceFailing,
             Self::LostBlocks { .. } => Cause::LostBlocks,
             Self::SourceReplaced(_) => Cause::SourceReplaced,
-            Self::Clock(_) => Cause::Clock,
+            Self::Clock(_) | Self::Misdated(_) => Cause::Clock,
             Self::Empty | Self::NotRewound(_) | Self::NotStandby(_) | Self::NewerState(_) | Self::Members => {
                 Cause::Refused
             }

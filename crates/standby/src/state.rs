@@ -75,6 +75,9 @@ pub(crate) struct State {
     pub(crate) applied_ms: u64,
     pub(crate) download: Option<Download>,
     pub(crate) passed: Option<PassedRuns>,
+    /// The snapshots of ordinary backups that the journal has passed, although they are dated after it.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) misdated: Vec<String>,
     pub(crate) promotion: Option<Promotion>,
     pub(crate) until_ms: Option<u64>,
     /// The repository has nothing closer to `until_ms`.

@@ -41,11 +41,15 @@ impl Repository {
         Ok(damaged)
     }
 
-    /// Fails if [`Self::damaged_backups`] would list this backup of this volume. Without damage, it makes one request.
+    /// Fails if [`Self::damaged_backups`] would list this backup of this volume, or if its manifest is damaged or gone.
     #[doc(hidden)]
     pub async fn check_recorded_damage(&self, volume_id: &str, name: &BackupName) -> Result<()> {
         let recorded = self.recorded_damage(self.codec.volume(volume_id)).await?;
-        if !recorded.is_empty() && is_affected(&self.manifest(name).await?, &recorded) {
+        let manifest = match self.manifest(name).await {
+            Err(Error::NotFound(_)) => return Err(Error::Missing { object: layout::manifest(name) }),
+            result => result?,
+        };
+        if is_affected(&manifest, &recorded) {
             let reason = String::from("an earlier read found damage in its data or its journal");
             return Err(Error::Corrupt { object: layout::manifest(name), reason });
         }

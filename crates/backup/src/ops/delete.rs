@@ -210,9 +210,13 @@ impl Repository {
 
     /// Returns the ids of the runs that the target had.
     async fn delete_records(&self, job: &mut Job<'_>) -> Result<HashSet<Id>> {
-        let mut runs = HashSet::new();
+        let (mut runs, mut segments) = (HashSet::new(), None);
         if let Some(name) = job.target {
-            self.trim_journal(name).await?;
+            segments = self.own_segments(name).await?;
+            // Nothing would find the segments of a journal's last checkpoint afterwards.
+            if let Some(all) = segments.take_if(|last| last.number == u64::MAX) {
+                self.trim_journal(all).await?;
+            }
             for (path, owner) in self.owners(name).await? {
                 if let Stored::Found(owner) = owner
                     && owner.volume == job.packs.volume
@@ -231,6 +235,11 @@ impl Repository {
         // A deleted manifest must not come back after its packs are gone.
         self.store.sync(layout::BACKUPS).await?;
         job.target = None;
+        // After the checkpoint, which would otherwise count as damaged if this is interrupted. The deletion of the
+        // journal's next checkpoint then finishes it.
+        if let Some(last) = segments {
+            self.trim_journal(last).await?;
+        }
         Ok(runs)
     }
 

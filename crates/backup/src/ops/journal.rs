@@ -95,14 +95,13 @@ impl Repository {
         Ok(at.next().number..=last)
     }
 
-    /// Removes the segments that only this backup leads to. It precedes the backup's deletion, so that a
-    /// repeated deletion finishes it. The caller has made sure that nobody holds the volume's backups.
-    pub(super) async fn trim_journal(&self, name: &BackupName) -> Result<()> {
+    /// The segments that only this backup leads to: those of its journal up to this position. `u64::MAX` stands for all.
+    pub(super) async fn own_segments(&self, name: &BackupName) -> Result<Option<Position>> {
         if !name.as_str().contains(".j") {
-            return Ok(());
+            return Ok(None);
         }
-        let Stored::Found(manifest) = self.record::<Manifest>(&layout::manifest(name)).await? else { return Ok(()) };
-        let Some(position) = manifest.backup.journal() else { return Ok(()) };
+        let Stored::Found(manifest) = self.record::<Manifest>(&layout::manifest(name)).await? else { return Ok(None) };
+        let Some(position) = manifest.backup.journal() else { return Ok(None) };
         let (suffix, mut needed_after) = (position.suffix(), u64::MAX);
         for other in self.names().await? {
             if other == *name || !other.as_str().ends_with(&suffix) {
@@ -110,24 +109,34 @@ impl Repository {
             }
             match self.record::<Manifest>(&layout::manifest(&other)).await?.map(|it| it.backup.journal()) {
                 Stored::Found(Some(at)) => needed_after = needed_after.min(at.number),
-                Stored::Damaged(_) => return Ok(()),
+                Stored::Damaged(_) => return Ok(None),
                 Stored::Found(None) | Stored::Absent => {}
             }
         }
-        if needed_after <= position.number {
-            return Ok(());
-        }
-        for folder in [layout::segments(position.journal), layout::journal_packs(position.journal)] {
+        Ok((needed_after > position.number).then_some(Position { number: needed_after, ..position }))
+    }
+
+    /// Removes the segments up to `last`. The caller has made sure that nobody holds the volume's backups.
+    pub(super) async fn trim_journal(&self, last: Position) -> Result<()> {
+        let is_whole = last.number == u64::MAX;
+        for folder in [layout::segments(last.journal), layout::journal_packs(last.journal)] {
             let (mut entries, mut expired) = (self.store.list(&folder), Vec::new());
             while let Some(entry) = entries.try_next().await? {
                 let of_pack = layout::parse_pack(&entry.name).map(|(run, _)| Position::number_of(run));
                 let of_record = entry.name.trim_end_matches(OBSTACLE_SUFFIX).parse().ok();
-                if of_pack.or(of_record).is_some_and(|number| number <= needed_after) {
-                    expired.push(format!("{folder}/{}", entry.name));
+                if let Some(number) = of_pack.or(of_record).filter(|number| *number <= last.number) {
+                    expired.push((number, format!("{folder}/{}", entry.name)));
                 }
             }
-            self.store.delete_all(expired).await?;
-            if needed_after == u64::MAX {
+            if is_whole && folder == layout::segments(last.journal) {
+                // The checkpoint still exists, so an interruption must leave it a shorter journal without a gap.
+                expired.sort_unstable();
+                while let Some((_, path)) = expired.pop() {
+                    self.store.delete(&path).await?;
+                }
+            }
+            self.store.delete_all(expired.into_iter().map(|(_, path)| path).collect()).await?;
+            if is_whole {
                 self.store.remove_temporary_files(&folder).await?;
             }
         }

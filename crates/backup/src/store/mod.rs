@@ -7,7 +7,7 @@ pub(crate) mod lock;
 mod metered;
 mod retry;
 pub(crate) mod s3;
-mod tls;
+pub(crate) mod tls;
 mod transport;
 
 use std::ops::Range;

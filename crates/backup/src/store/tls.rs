@@ -5,12 +5,18 @@ use std::sync::Arc;
 use ballast_input::text;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{WebPkiServerVerifier, verify_server_name};
+use rustls::crypto::CryptoProvider;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
 use rustls::{CertificateError, ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme};
 
 use crate::error::{Error, Result};
+
+#[expect(deprecated, reason = "ring lacks post-quantum key exchange, but it is our one cryptography library")]
+pub(crate) fn provider() -> CryptoProvider {
+    rustls::crypto::ring::default_provider()
+}
 
 pub(super) fn trusting(pem: &[u8]) -> Result<ClientConfig> {
     let invalid = || Error::Invalid("the CA bundle holds no valid PEM certificate".to_owned());
@@ -20,9 +26,15 @@ pub(super) fn trusting(pem: &[u8]) -> Result<ClientConfig> {
         CertificateDer::pem_slice_iter(lines.concat().as_bytes()).collect::<Result<_, _>>().map_err(|_| invalid())?;
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(given.iter().cloned());
-    let chains = WebPkiServerVerifier::builder(Arc::new(roots)).build().map_err(|_| invalid())?;
+    let provider = Arc::new(provider());
+    let chains = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider.clone())
+        .build()
+        .map_err(|_| invalid())?;
     let verifier = Arc::new(Verifier { given, chains });
-    Ok(ClientConfig::builder().dangerous().with_custom_certificate_verifier(verifier).with_no_client_auth())
+    let builder = ClientConfig::builder_with_provider(provider)
+        .with_safe_default_protocol_versions()
+        .expect("ring supports the default versions of TLS");
+    Ok(builder.dangerous().with_custom_certificate_verifier(verifier).with_no_client_auth())
 }
 
 /// Whether TLS itself ended a connection attempt, which another attempt would not change.

@@ -19,7 +19,7 @@ const TCP_TIMEOUT: Duration = Duration::from_secs(120);
 
 pub(super) fn builder(settings: &Settings, is_tls: bool) -> Result<ClientBuilder> {
     // An error means that the process has a provider already.
-    rustls::crypto::ring::default_provider().install_default().ok();
+    super::tls::provider().install_default().ok();
     let mut http = reqwest::Client::builder()
         .user_agent(concat!("ballast/", env!("CARGO_PKG_VERSION")))
         .http1_only()

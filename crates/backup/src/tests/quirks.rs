@@ -98,7 +98,6 @@ async fn an_error_or_a_web_page_is_neither_a_success_nor_damage() {
 
 #[tokio::test]
 async fn a_self_signed_certificate_is_trusted_only_if_it_is_given_and_valid() {
-    rustls::crypto::ring::default_provider().install_default().ok();
     let generate = |names: &[&str], year| {
         let mut params =
             CertificateParams::new(names.iter().map(|name| (*name).to_owned()).collect::<Vec<_>>()).unwrap();
@@ -116,7 +115,9 @@ async fn a_self_signed_certificate_is_trusted_only_if_it_is_given_and_valid() {
     ] {
         let (certificate, key) = generate(names, year);
         let key = rustls::pki_types::PrivateKeyDer::Pkcs8(key.serialize_der().into());
-        let config = rustls::ServerConfig::builder()
+        let config = rustls::ServerConfig::builder_with_provider(Arc::new(crate::store::tls::provider()))
+            .with_safe_default_protocol_versions()
+            .unwrap()
             .with_no_client_auth()
             .with_single_cert(vec![certificate.der().clone()], key);
         let server = Server::start(&[], Some(Arc::new(config.unwrap()).into())).await;

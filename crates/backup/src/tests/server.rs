@@ -104,7 +104,7 @@ impl State {
         let quirks = self.quirks.clone();
         let has = |quirk| quirks.contains(&quirk);
         let key = match has(Quirk::VirtualHost) {
-            true => Some(request.uri().path()).filter(|_| request.uri().host() == Some("bucket.s3.invalid")),
+            true => (request.uri().host() == Some("bucket.s3.invalid")).then_some(request.uri().path()),
             false => request.uri().path().strip_prefix("/bucket"),
         };
         let Some(key) = key.map(|key| key.trim_start_matches('/')) else { return error(404, "NoSuchBucket") };
@@ -211,7 +211,11 @@ impl State {
         let mut objects = self.objects.iter().filter(|(key, _)| wanted(key));
         let page = if self.quirks.contains(&Quirk::ListsVersion1) { 2 } else { usize::MAX };
         let describe = |(key, bytes): (&String, &Bytes)| {
-            let fields = format!("<Key>{key}</Key><Size>{}</Size><ETag>{:x}</ETag>", bytes.len(), Md5::digest(bytes));
+            let fields = format!(
+                "<Key>{key}</Key><Size>{}</Size><ETag>{}</ETag>",
+                bytes.len(),
+                data_encoding::HEXLOWER.encode(&Md5::digest(bytes))
+            );
             format!("<Contents>{fields}<LastModified>2026-01-01T00:00:00Z</LastModified></Contents>")
         };
         let contents: String = objects.by_ref().take(page).map(describe).collect();

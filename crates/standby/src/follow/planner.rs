@@ -102,8 +102,7 @@ impl Planner {
         let (step, mut obstacle) = (current(states, self.until_ms), None);
         let is_due = self.listed.is_none_or(|at| at.elapsed() >= poll * list_every);
         if is_due {
-            let prefixes: Vec<String> = origins.iter().map(|origin| origin.prefix.clone()).collect();
-            self.catalog.refresh(repository, &prefixes).await?;
+            list(&mut self.catalog, repository, &origins, states).await?;
             self.listed = Some(Instant::now());
             let sets = self.catalog.sets(&origins).unwrap_or_default();
             let own = step.and_then(|step| step.position);
@@ -120,6 +119,10 @@ impl Planner {
             if self.may_try(&route, &mut obstacle) {
                 route.extend(repository, self.at_most(SEGMENTS_PER_STEP), 0, self.until_ms).await?;
                 if route.has_increments() && (self.until_ms.is_none() || route.instant_ms >= *instant_ms) {
+                    if route.latest_ms > route.instant_ms {
+                        list(&mut self.catalog, repository, &origins, states).await?;
+                        route.misdated = self.misdated_beside(&route, &origins);
+                    }
                     self.last_segment = Some(Instant::now());
                     self.warning = None;
                     return Ok(self.go(route));
@@ -137,6 +140,14 @@ impl Planner {
             }
         }
         Ok(Plan::Wait(self.warning.clone()))
+    }
+
+    /// The snapshots of the ordinary backups that are dated in the time that the source's clock has gone back over.
+    fn misdated_beside(&self, route: &Route, origins: &[Origin]) -> Vec<String> {
+        let dates = route.instant_ms + 1..=route.latest_ms;
+        let backups = origins.iter().flat_map(|origin| self.catalog.named(origin));
+        let misdated = backups.filter(|backup| backup.journal().is_none() && dates.contains(&backup.snapshot.taken_ms));
+        misdated.map(|backup| backup.snapshot.snapshot_id.clone()).collect()
     }
 
     /// What the shipper has left at the end of a journal that has stalled.
@@ -186,6 +197,9 @@ impl Planner {
         let ended = position.filter(|_| self.until_ms.is_none());
         let mut routes: Vec<Route> = sets.iter().map(|set| Route::to_backups(set)).collect();
         routes.retain(|route| self.until_ms.is_none_or(|until| route.instant_ms <= until));
+        routes.retain(|route| {
+            !route.position.zip(ended).is_some_and(|(other, own)| self.catalog.is_ancestor(other, own))
+        });
         // A journal is followed whatever its dates. Either site's clock may be the wrong one, so only a backup that
         // appears later can replace such a step.
         if let Some(step) = step.filter(|step| is_in_future(step.instant_ms)) {
@@ -266,6 +280,18 @@ impl Planner {
         };
         origins.iter().find(has_left).map(|origin| Error::Regrouped(origin.title.clone()))
     }
+}
+
+/// Refreshes the catalog, without the backups that are known to be misdated.
+pub(super) async fn list(
+    catalog: &mut Catalog,
+    repository: &Repository,
+    origins: &[Origin],
+    states: &[State],
+) -> Result<()> {
+    catalog.refresh(repository, &Vec::from_iter(origins.iter().map(|origin| origin.prefix.clone()))).await?;
+    states.iter().for_each(|state| catalog.ignore(&state.misdated));
+    Ok(())
 }
 
 /// The origins, each with the volume that its standby has taken.

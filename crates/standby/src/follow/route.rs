@@ -36,6 +36,10 @@ pub(super) struct Route {
     pub(super) start: Start,
     pub(super) legs: Vec<Leg>,
     pub(super) instant_ms: u64,
+    /// The latest date on the way. It is after `instant_ms` only if the source's clock went back.
+    pub(super) latest_ms: u64,
+    /// See [`crate::state::State::misdated`].
+    pub(super) misdated: Vec<String>,
     /// The last whole segment.
     pub(super) position: Option<Position>,
     /// It ends inside the next segment, so the journal cannot continue it.
@@ -58,6 +62,8 @@ impl Route {
             start: Start::Backup(set[0].name.to_string()),
             legs: set.iter().map(leg).collect(),
             instant_ms: set[0].snapshot.taken_ms,
+            latest_ms: set[0].snapshot.taken_ms,
+            misdated: Vec::new(),
             position: set[0].journal(),
             is_cut: false,
             is_at_end: false,
@@ -71,6 +77,8 @@ impl Route {
             start: Start::Journal(position),
             legs,
             instant_ms,
+            latest_ms: instant_ms,
+            misdated: Vec::new(),
             position: Some(position),
             is_cut: false,
             is_at_end: false,
@@ -135,6 +143,7 @@ impl Route {
                 leg.backed_up = segment.checkpoint.then(|| track.snapshot_id.clone());
             }
             self.instant_ms = segment.taken_ms;
+            self.latest_ms = self.latest_ms.max(segment.taken_ms);
             self.position = Some(segment.position);
             self.is_final = segment.is_final;
             return Ok(true);

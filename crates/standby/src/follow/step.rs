@@ -22,6 +22,9 @@ use crate::state::{Download, Key, STEPS, State, Step, current};
 use crate::time::now_ms;
 use crate::volume::views;
 
+/// Bounds the size of the saved state.
+const MAX_MISDATED: usize = 32;
+
 /// Bounds the memory for downloads.
 const VOLUMES_AT_ONCE: usize = 4;
 
@@ -76,6 +79,8 @@ pub(super) async fn apply(
             is_rewound,
             is_final: route.is_final,
         }));
+        state.misdated.splice(..0, route.misdated.iter().cloned());
+        state.misdated.truncate(MAX_MISDATED);
         state.source = Some(leg.source.clone());
         state.clean = state.steps.last().map(|step| step.key);
         state.applied_ms = now_ms();

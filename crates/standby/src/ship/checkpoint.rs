@@ -10,7 +10,7 @@ use super::capture::{Capture, prefix};
 use super::lineage::Lineage;
 use super::promoted;
 use super::shipment::Shipment;
-use crate::ancestry::{ANCESTRY_LABEL, Ancestry};
+use crate::ancestry::{ANCESTRY_LABEL, Ancestry, EARLIER_LABEL, EarlierBackups};
 use crate::catalog::Catalog;
 use crate::error::{Error, Result};
 use crate::volume::Volume;
@@ -37,6 +37,15 @@ impl Checkpoints<'_> {
             }
         }
         Ok((complete, unfinished))
+    }
+
+    /// Notes the backups that exist now. Call it before the first capture of a journal.
+    pub(super) async fn note_earlier_backups(&self, lineages: &mut [Lineage]) -> Result<()> {
+        for (shipment, lineage) in self.shipments.iter().zip(lineages) {
+            lineage.earlier =
+                EarlierBackups::new(self.repository.known_backups(&shipment.volume.id.to_string()).await?);
+        }
+        Ok(())
     }
 
     /// Deletes this stream's unfinished checkpoints. Call it when none can be resumed.
@@ -95,12 +104,35 @@ impl Checkpoints<'_> {
                 let ancestry = lineage.ancestry_at(capture.position, instant_ms);
                 request.labels.insert(ANCESTRY_LABEL.to_owned(), ancestry.to_string());
             }
+            if let Some(misdated) = lineage.earlier.label(instant_ms).filter(|_| request.labels.len() < MAX_LABELS) {
+                request.labels.insert(EARLIER_LABEL.to_owned(), misdated);
+            }
             Box::pin(self.repository.create(&request, &source, &|_| {})).await?;
         }
         Ok(instant_ms)
     }
 
-    /// Fails if a verification, a restore or a standby has found damage in the checkpoint that [`Self::create`] made.
+    /// The newest date among the checkpoints of other journals, or 0.
+    pub(super) async fn newest_before(&self, journal: Position) -> Result<u64> {
+        let catalog = self.catalog().await?;
+        let own = self.shipments.iter().flat_map(|shipment| self.of(&catalog, &shipment.volume));
+        let earlier = own.filter(|backup| !backup.name.as_str().ends_with(&journal.suffix()));
+        Ok(earlier.map(|backup| backup.snapshot.taken_ms).max().unwrap_or_default())
+    }
+
+    /// Fails if a volume's checkpoints in this journal have all been deleted, so that nothing leads to its segments.
+    pub(super) async fn check_any_is_left(&self, journal: Position) -> Result<()> {
+        let (names, suffix) = (self.repository.names().await?, journal.suffix());
+        for Shipment { prefix, .. } in self.shipments {
+            if !names.iter().any(|name| name.as_str().starts_with(prefix) && name.as_str().ends_with(&suffix)) {
+                return Err(ballast_backup::Error::Missing { object: format!("backups/{prefix}*{suffix}") }.into());
+            }
+        }
+        Ok(())
+    }
+
+    /// Fails if the checkpoint that [`Self::create`] made is gone, or if a verification, a restore or a standby has found
+    /// damage in it.
     pub(super) async fn check_recorded_damage(&self, position: Position, instant_ms: u64) -> Result<()> {
         for shipment in self.shipments {
             let name = shipment.name(instant_ms, &position.suffix())?;
@@ -109,13 +141,12 @@ impl Checkpoints<'_> {
         Ok(())
     }
 
-    /// Call it after creating the checkpoint of `newest_ms`. It keeps the group's last checkpoint that precedes the
-    /// history, and deletes the older ones once that has been read back.
-    pub(super) async fn expire(&self, newest_ms: u64, history_ms: u64) -> Result<()> {
+    /// Keeps the group's last checkpoint before `start_ms`, and deletes the older ones once that has been read back.
+    pub(super) async fn expire(&self, start_ms: u64, own: Position) -> Result<()> {
         let catalog = self.catalog().await?;
         let lists = Vec::from_iter(self.shipments.iter().map(|shipment| self.of(&catalog, &shipment.volume)));
         let mut old = Vec::new();
-        for (kept, list) in last_whole(&lists, newest_ms.saturating_sub(history_ms)).into_iter().zip(&lists) {
+        for (kept, list) in last_whole(&lists, start_ms, own).into_iter().zip(&lists) {
             let older = list.iter().copied().filter(|backup| precedes(backup, kept));
             let older = older.chain(catalog.backups().filter(|backup| promoted::has_expired(backup, kept)));
             let older: Vec<BackupName> = older.map(|backup| backup.name.clone()).collect();
@@ -137,13 +168,22 @@ impl Checkpoints<'_> {
 }
 
 /// The last checkpoints before `start_ms` that show one instant, one from each list. Empty if there are none.
-fn last_whole<'a>(lists: &[Vec<&'a BackupInfo>], start_ms: u64) -> Vec<&'a BackupInfo> {
+///
+/// Only the ages in the `own` journal were measured. Another checkpoint's date is not trusted if an earlier one contradicts it.
+/// A date beyond the `own` journal's contradicts nothing, or one run with a fast clock would stop the expiry of later short runs.
+fn last_whole<'a>(lists: &[Vec<&'a BackupInfo>], start_ms: u64, own: Position) -> Vec<&'a BackupInfo> {
     let partners = |one: &BackupInfo| {
         let partner = |list: &Vec<&'a BackupInfo>| list.iter().copied().find(|other| other.journal() == one.journal());
         lists.iter().map(partner).collect::<Option<Vec<_>>>()
     };
-    let early = lists.iter().take(1).flatten().filter(|backup| backup.snapshot.taken_ms < start_ms);
-    early.filter_map(|one| partners(one)).max_by_key(|set| set[0].snapshot.taken_ms).unwrap_or_default()
+    let all = || lists.iter().take(1).flatten().copied();
+    let is_own = |one: &BackupInfo| one.journal().is_some_and(|at| at.suffix() == own.suffix());
+    let own_ms = all().filter(|one| is_own(one)).map(|one| one.snapshot.taken_ms).max().unwrap_or(u64::MAX);
+    let (early, mut late): (Vec<_>, Vec<_>) = all().partition(|backup| backup.snapshot.taken_ms < start_ms);
+    late.retain(|backup| backup.snapshot.taken_ms <= own_ms);
+    let is_trusted = |one: &&BackupInfo| is_own(one) || !late.iter().any(|other| precedes(other, one));
+    let early = early.into_iter().filter(is_trusted);
+    early.filter_map(partners).max_by_key(|set| set[0].snapshot.taken_ms).unwrap_or_default()
 }
 
 /// Dates count only if neither positions nor ancestries give the order.
@@ -175,10 +215,10 @@ mod tests {
         positions.zip(dates).map(|(position, taken_ms)| checkpoint(position, *taken_ms, ancestry)).collect()
     }
 
-    /// The dates of the first list's checkpoints that expire.
+    /// The dates of the first list's checkpoints that expire. Its last one is the running shipper's.
     fn expired(lists: &[&[BackupInfo]], start_ms: u64) -> Vec<u64> {
         let lists = Vec::from_iter(lists.iter().map(|list| Vec::from_iter(*list)));
-        let kept = last_whole(&lists, start_ms);
+        let kept = last_whole(&lists, start_ms, lists[0].last().unwrap().journal().unwrap());
         let old = lists[0].iter().filter(|backup| kept.first().is_some_and(|kept| precedes(backup, kept)));
         old.map(|backup| backup.snapshot.taken_ms).collect()
     }
@@ -190,6 +230,29 @@ mod tests {
         let second = journal(Position::start(), &[20, 40], &first.clone().after(start));
         assert_eq!(expired(&[&[journal(start, &[9000], &first), second.clone()].concat()], 35), [9000]);
         assert_eq!(expired(&[&[journal(start, &[30], &first), second].concat()], 35), [0; 0]);
+    }
+
+    #[test]
+    fn a_run_with_a_slow_clock_does_not_expire_the_runs_before_it() {
+        let ([first, slow, own], mut ancestry) = ([(); 3].map(|()| Position::start()), Ancestry::since(0));
+        let mut all = Vec::new();
+        for (start, dates) in [(first, &[5, 8, 100, 110][..]), (slow, &[20]), (own, &[120])] {
+            all.extend(journal(start, dates, &ancestry));
+            ancestry = ancestry.after(start);
+        }
+        assert_eq!(expired(&[&all], 50), [5]);
+        assert_eq!(expired(&[&all], 121), [5, 8, 100, 110, 20]);
+    }
+
+    #[test]
+    fn a_run_with_a_fast_clock_expires_also_if_all_later_runs_are_short() {
+        let (mut all, mut ancestry) = (Vec::new(), Ancestry::since(0));
+        for taken_ms in [9000, 110, 120] {
+            let start = Position::start();
+            all.extend(journal(start, &[taken_ms], &ancestry));
+            ancestry = ancestry.after(start);
+        }
+        assert_eq!(expired(&[&all], 115), [9000]);
     }
 
     #[test]

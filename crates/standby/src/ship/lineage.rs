@@ -4,7 +4,7 @@ use ballast_api::control::StandbyView;
 use ballast_backup::{BackupInfo, Position, Repository};
 
 use super::capture::positions;
-use crate::ancestry::Ancestry;
+use crate::ancestry::{Ancestry, EarlierBackups};
 use crate::error::{Error, Result};
 use crate::volume::Volume;
 
@@ -15,6 +15,8 @@ pub(super) struct Lineage {
     since_ms: u64,
     /// The journals in the repository, oldest first. A journal without a known parent replaces them all.
     existing: Vec<Position>,
+    /// Empty for a checkpoint that an earlier run has begun.
+    pub(super) earlier: EarlierBackups,
 }
 
 impl Lineage {
@@ -37,7 +39,7 @@ impl Lineage {
             let mut by_date = checkpoints.to_vec();
             by_date.sort_by_key(|checkpoint| checkpoint.snapshot.taken_ms);
             let existing = by_date.iter().filter_map(|checkpoint| checkpoint.journal()).collect();
-            return Ok(Self { last: None, since_ms, existing });
+            return Ok(Self { last: None, since_ms, existing, earlier: EarlierBackups::default() });
         };
         let (last, is_continuous) = held[index];
         // A newer snapshot shows that this check has passed before.
@@ -53,7 +55,7 @@ impl Lineage {
             }
         }
         let ancestry = ancestry_of(last).cloned().unwrap_or_else(|| Ancestry::since(since_ms));
-        Ok(Self { last: Some((last, ancestry)), since_ms, existing: Vec::new() })
+        Ok(Self { last: Some((last, ancestry)), since_ms, existing: Vec::new(), earlier: EarlierBackups::default() })
     }
 
     /// The snapshots from here on are the evidence for the next start.

@@ -4,6 +4,7 @@
 
 mod capture;
 mod checkpoint;
+mod horizon;
 mod lineage;
 mod options;
 mod pace;
@@ -23,6 +24,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 use self::capture::Capture;
 pub use self::capture::{has_shipped, prefix as stream_prefix, retain_streams};
 use self::checkpoint::Checkpoints;
+use self::horizon::Horizon;
 use self::lineage::Lineage;
 pub use self::options::{Control, Report, ShipOptions};
 use self::pace::Pace;
@@ -186,11 +188,12 @@ impl Shipper<'_> {
             if has_stored { Repository::open(settings).await? } else { Repository::open_or_init(settings).await? };
         let checkpoints =
             Checkpoints { repository: &repository, shipments: self.shipments, stream: &self.options.stream };
-        let lineages = Box::pin(self.recover(&checkpoints)).await?;
+        let mut lineages = Box::pin(self.recover(&checkpoints)).await?;
+        checkpoints.note_earlier_backups(&mut lineages).await?;
         for shipment in self.shipments {
             Box::pin(promoted::back_up(&repository, shipment)).await?;
         }
-        let (started, control) = (Instant::now(), self.control());
+        let control = self.control();
         let first = capture::take(&self.volumes, &self.prefix, Position::start()).await?;
         let instant_ms = checkpoints.create(&first, &lineages).await?;
         self.stored(&repository, first.position, instant_ms, false).await;
@@ -202,12 +205,12 @@ impl Shipper<'_> {
             return Ok(());
         }
         let bases = watch::Sender::new(Bases { complete: first.clone(), pending: None });
+        let journal = first.position;
         tokio::select! {
-            result = Box::pin(self.write_segments(&repository, (first, control), &bases)) => result,
-            Err(error) = Box::pin(self.write_checkpoints(&checkpoints, &lineages, (started, instant_ms), &bases)) => {
-                Err(error)
-            }
+            result = Box::pin(self.write_segments(&repository, (first, control), &bases)) => result?,
+            Err(error) = Box::pin(self.write_checkpoints(&checkpoints, &lineages, instant_ms, &bases)) => return Err(error),
         }
+        checkpoints.check_any_is_left(journal).await
     }
 
     /// Finishes an interrupted checkpoint, and removes all that earlier runs have left but the next one's base and the
@@ -347,13 +350,17 @@ impl Shipper<'_> {
         &self,
         checkpoints: &Checkpoints<'_>,
         lineages: &[Lineage],
-        (started, first_ms): (Instant, u64),
+        mut instant_ms: u64,
         bases: &watch::Sender<Bases>,
     ) -> Result<Infallible> {
-        let (mut instant_ms, mut newest_ms) = (first_ms, first_ms.min(now_ms()));
+        let first = bases.borrow().complete.clone();
+        // If that date is unknown, earlier runs stay until this one has filled the history.
+        let earlier_ms = checkpoints.newest_before(first.position).await.unwrap_or_default();
+        let stopped_ms = earlier_ms.saturating_add(self.options.checkpoint_interval(&first).as_millis() as u64);
+        let mut horizon = Horizon::new(Instant::now(), instant_ms, stopped_ms.min(now_ms()));
         loop {
             let history = self.options.history(&bases.borrow().complete);
-            let expired = checkpoints.expire(newest_ms, history.as_millis() as u64).await;
+            let expired = checkpoints.expire(horizon.start_ms(history), first.position).await;
             self.progress.send_modify(|report| {
                 report.problem = expired.as_ref().err().map(|error| Problem::redacted(error, &self.settings))
             });
@@ -363,14 +370,14 @@ impl Shipper<'_> {
                 never = self.watch_for_damage(checkpoints, position, instant_ms) => match never {},
             };
             let Ok(Some(capture)) = pending else { unreachable!("the sender is borrowed, so the wait cannot fail") };
-            // A clock that jumps forward must not expire the history.
+            let captured_at = Instant::now();
             instant_ms = self.checkpoint(checkpoints, lineages, &capture).await?;
-            newest_ms = instant_ms.min(first_ms + started.elapsed().as_millis() as u64);
+            horizon.note_checkpoint(captured_at, instant_ms);
             bases.send_replace(Bases { complete: capture, pending: None });
         }
     }
 
-    /// Makes damage in the newest checkpoint the shipper's problem, for which even an idle group gets a new one.
+    /// Makes damage in the newest checkpoint, or its loss, the shipper's problem, for which even an idle group gets a new one.
     async fn watch_for_damage(&self, checkpoints: &Checkpoints<'_>, position: Position, instant_ms: u64) -> Infallible {
         loop {
             sleep(self.options.interval * DAMAGE_CHECK_INTERVALS).await;

@@ -9,7 +9,7 @@ use std::time::Duration;
 use ballast_backup::volume::{BLOCK, Sink, VolumeError};
 use ballast_backup::{BackupInfo, Repository, Settings};
 use ballast_client::BlockDevice as _;
-use ballast_standby::internal::{Control, ship_until};
+use ballast_standby::internal::{Control, newer_state, ship_until};
 use ballast_standby::{self as standby, Catalog, Cause, Report, Volume};
 use ballast_test_support::Rng;
 use bytes::Bytes;
@@ -241,6 +241,22 @@ impl Model {
         }
     }
 
+    /// Rule 2: a promotion that does not ask loses nothing that was uploaded, and one that waits does so for the last upload.
+    async fn check_promotion(&self) {
+        let origins = Vec::from_iter((0..self.members()).map(|index| origin(format!("disk{index}."))));
+        match newer_state(&settings(self.world.path(LINKS[1])), &self.standby, &origins).await {
+            Ok(None) => {
+                let version = self.world.version_of(&self.world.shown(&self.standby).await.0);
+                assert_eq!(version, Some(self.world.last_version()), "rule 2: a promotion would not ask");
+            }
+            Ok(Some(wanted_ms)) if self.excuses.is_empty() => {
+                assert!(wanted_ms >= self.world.last_write_ms(), "rule 2: a promotion would wait only for {wanted_ms}");
+            }
+            Ok(Some(_)) => {}
+            Err(error) => assert!(self.excuses.contains(&error.cause()), "rule 4: a promotion is refused: {error}"),
+        }
+    }
+
     /// Later runs overcome damage and wrong dates without an administrator.
     async fn recover(&mut self) {
         for round in 1..=12 {
@@ -326,6 +342,7 @@ async fn run(seed: u64) {
             _ => _ = model.sync().await,
         }
         model.check_restorable().await;
+        model.check_promotion().await;
         let uploaded = model.settings.traffic().uploaded_bytes;
         assert!(uploaded <= model.allowance, "rule 5: {uploaded} bytes were uploaded, and {} allowed", model.allowance);
     }

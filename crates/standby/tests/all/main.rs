@@ -4,6 +4,7 @@
 mod acceptance;
 mod accidents;
 mod model;
+mod order;
 mod rules;
 mod site;
 mod switchover;

@@ -6,6 +6,7 @@ use ballast_api::SnapshotId;
 use ballast_api::control::SnapshotRequest;
 use ballast_api::control::snapshot_request::Action;
 use ballast_backup::internal::Hold;
+use ballast_backup::volume::Source as _;
 use ballast_backup::{Position, Segment};
 use ballast_backup_volume::Revert;
 use ballast_client::{BlockDevice as _, RaftVolume};
@@ -15,7 +16,7 @@ use tokio::sync::watch;
 use tokio::time::sleep;
 
 use crate::site::request;
-use crate::world::{BLOCKS, LINKS, NEVER, World, checkpoints, flip, origin, settings, ship_once, until};
+use crate::world::{BLOCKS, LINKS, Misdated, NEVER, World, checkpoints, flip, origin, settings, ship_once, until};
 
 #[tokio::test]
 async fn the_last_good_checkpoint_stays_until_a_newer_one_has_been_read_back() {
@@ -117,6 +118,65 @@ async fn the_order_of_journals_overrules_their_dates() {
     first.snapshot.taken_ms += 60_000;
     let catalog = Catalog::from_iter([first, second.clone()]);
     assert_eq!(catalog.latest(&[origin("disk0.".into())]).unwrap(), [&second]);
+}
+
+#[tokio::test]
+async fn a_backup_from_before_a_journal_is_older_whatever_its_date() {
+    let world = World::new(1).await;
+    let source = world.here.source(&world.sources[0], world.here.snapshot(&world.sources[0]).await).await;
+    let mut info = source.info().clone();
+    info.taken_ms += 200_000;
+    let request = ballast_backup::CreateRequest::new("disk0.ahead".parse().unwrap());
+    let ahead = world.repository.create(&request, &Misdated(source, info), &|_| {}).await.unwrap().backup;
+    let checkpoint = ship_once(&world).await.unwrap();
+    let catalog = Catalog::from_iter([ahead, checkpoint.clone()]);
+    assert_eq!(catalog.latest(&[origin("disk0.".into())]).unwrap(), [&checkpoint]);
+}
+
+#[tokio::test]
+async fn a_name_that_is_used_again_is_read_again() {
+    let (world, mut catalog) = (World::new(1).await, Catalog::default());
+    let request = ballast_backup::CreateRequest::new("monday".parse().unwrap());
+    for _ in 0..2 {
+        let source = world.here.source(&world.sources[0], world.here.snapshot(&world.sources[0]).await).await;
+        let created = world.repository.create(&request, &source, &|_| {}).await.unwrap().backup;
+        catalog.refresh(&world.repository, &[String::new()]).await.unwrap();
+        assert_eq!(Vec::from_iter(catalog.backups()), [&created]);
+        world.repository.delete(&request.name, &|_| {}).await.unwrap();
+    }
+}
+
+#[tokio::test]
+async fn a_stopped_standby_looks_to_the_end_of_a_later_journal_and_doubts_its_damaged_start() {
+    let mut world = World::new(1).await;
+    let shipper = world.ship(50, NEVER, NEVER);
+    until("a segment exists", async || !world.files("journal").is_empty()).await;
+    let (volumes, begun) = (world.standby().await, now_ms());
+    let follower = world.follow(&volumes, None);
+    world.reach(&volumes, begun).await;
+    drop((shipper, follower));
+    // Names have whole seconds.
+    sleep(Duration::from_millis(1100)).await;
+
+    let ((source, shipments, options), (stop, stopping)) =
+        (world.shipping(NEVER, NEVER, NEVER), watch::channel(Control::default()));
+    let shipper = tokio::spawn(async move { ship_until(&source, &shipments, &options, &|_| {}, stopping).await });
+    until("a second journal exists", async || checkpoints(&world).await.len() == 2).await;
+    world.write(0..4).await;
+    let written = now_ms();
+    stop.send_replace(Control::new(true, false));
+    shipper.await.unwrap().unwrap();
+    let (site, origins) = (settings(world.path(LINKS[1])), [origin("disk0.".into())]);
+    let newer = async || newer_state(&site, &volumes, &origins).await.map_err(|error| error.cause());
+    assert!(newer().await.unwrap() >= Some(written));
+
+    let start = checkpoints(&world).await.into_iter().max_by_key(|it| it.snapshot.taken_ms).unwrap();
+    flip(&world.path(&format!("repository/backups/{}", start.name)));
+    assert_eq!(newer().await, Err(Cause::Damaged));
+
+    let other = World::new(0).await;
+    let result = newer_state(&settings(other.path(LINKS[1])), &volumes, &origins).await;
+    assert_eq!(result.unwrap_err().cause(), Cause::NoBackup);
 }
 
 #[tokio::test]
@@ -232,6 +292,50 @@ async fn a_shipper_reports_a_checkpoint_that_a_verification_has_found_damaged() 
     let names = world.repository.names().await.unwrap();
     assert!(!world.repository.verify(&names, &|_| {}).await.unwrap()[0].is_ok());
     world.shipper_reports(Cause::Damaged).await;
+}
+
+#[tokio::test]
+async fn a_shipper_whose_only_checkpoint_was_deleted_reports_that_and_does_not_stop_cleanly() {
+    let world = World::new(1).await;
+    let ((source, shipments, options), (stop, stopping)) =
+        (world.shipping(20, NEVER, NEVER), watch::channel(Control::default()));
+    let (reporter, mut causes) = watch::channel(None);
+    let report = move |it: &ballast_standby::Report| _ = reporter.send_replace(it.problem.as_ref().map(|it| it.cause));
+    let shipper = tokio::spawn(async move { ship_until(&source, &shipments, &options, &report, stopping).await });
+    until("a segment exists", async || !world.files("journal").is_empty()).await;
+    let only = checkpoints(&world).await.remove(0);
+    std::fs::remove_file(world.path(&format!("repository/backups/{}", only.name))).unwrap();
+    until("that is reported", async || *causes.borrow_and_update() == Some(Cause::Damaged)).await;
+    stop.send_replace(Control::new(true, false));
+    assert_eq!(shipper.await.unwrap().unwrap_err().cause(), Cause::Damaged);
+}
+
+#[tokio::test]
+async fn a_stopped_standby_looks_past_a_bad_segment_and_past_an_ordinary_backup() {
+    for is_backed_up in [false, true] {
+        let mut world = World::new(1).await;
+        let ((source, shipments, options), (stop, stopping)) =
+            (world.shipping(NEVER, NEVER, NEVER), watch::channel(Control::default()));
+        let shipper = tokio::spawn(async move { ship_until(&source, &shipments, &options, &|_| {}, stopping).await });
+        until("a checkpoint exists", async || !checkpoints(&world).await.is_empty()).await;
+        let reached = if is_backed_up { world.back_up().await[0].snapshot.taken_ms } else { 0 };
+        let volumes = world.standby().await;
+        let follower = world.follow(&volumes, None);
+        world.reach(&volumes, reached).await;
+        drop(follower);
+        world.write(0..4).await;
+        stop.send_replace(Control::new(true, false));
+        shipper.await.unwrap().unwrap();
+        let (site, origins) = (settings(world.path(LINKS[1])), [origin("disk0.".into())]);
+        let newer = async || newer_state(&site, &volumes, &origins).await.map_err(|error| error.cause());
+        assert!(newer().await.unwrap().is_some());
+        flip(&world.files("journal")[0]);
+        assert_eq!(newer().await, Err(Cause::Damaged));
+        if !is_backed_up {
+            world.back_up().await;
+            assert!(newer().await.unwrap().is_some(), "an intact backup is newer");
+        }
+    }
 }
 
 #[tokio::test]

@@ -46,7 +46,7 @@ struct Version {
 }
 
 /// A snapshot as a pool with a wrong clock describes it.
-struct Misdated(PoolSource, SnapshotInfo);
+pub(crate) struct Misdated(pub(crate) PoolSource, pub(crate) SnapshotInfo);
 
 impl Source for Misdated {
     fn info(&self) -> &SnapshotInfo {
@@ -274,6 +274,11 @@ impl World {
 
     pub(crate) fn last_version(&self) -> usize {
         self.history.len() - 1
+    }
+
+    /// When the last write began.
+    pub(crate) fn last_write_ms(&self) -> u64 {
+        self.history[self.last_version()].during.start
     }
 
     /// The images must have every write that was acknowledged before the instant, and none that began after it.

@@ -42,6 +42,8 @@ impl Cloud {
             (None, Some(keys)) => builder = builder.with_service_account_key(&keys.secret_access_key),
             _ => return Err(no_keys(Provider::Google)),
         }
+        // Objects are deleted one at a time, and a batch would hide its errors from the connector.
+        let builder = builder.with_disable_bulk_delete(true);
         let built = builder.with_retry(no_retries()).with_http_connector(connector).build();
         // The library's message may quote the key.
         let invalid = |_| Error::Invalid("the Google credentials are not a service account's key in JSON".to_owned());

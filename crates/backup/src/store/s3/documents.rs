@@ -110,7 +110,7 @@ fn root(body: &[u8]) -> Option<String> {
     loop {
         match reader.read_event().ok()? {
             Event::Start(tag) | Event::Empty(tag) => {
-                return Some(String::from_utf8_lossy(tag.local_name().as_ref()).to_ascii_lowercase());
+                return Some(tag.local_name().as_ref().to_ascii_lowercase());
             }
             Event::Decl(_) | Event::DocType(_) | Event::Comment(_) => {}
             Event::Text(text) if text.trim_ascii().is_empty() => {}
