@@ -113,7 +113,14 @@ fn a_killed_client_does_not_keep_a_new_one_out() -> TestResult {
     })?;
     let readmit = format!("volume readmit v {}", status["volumes"][0]["hosts"][0]["name"].as_str().context("no name")?);
     ballast(&cluster, &readmit)?;
-    refused(ballast(&cluster, &readmit), "refuses no host")?;
+    refused(ballast(&cluster, &readmit), "no refused or absent host")?;
+
+    let mut client = Client::attach(&cluster)?;
+    client.write(1)?;
+    drop(client);
+    expect_host(&cluster, "absent")?;
+    ballast(&cluster, &readmit)?;
+    wait_status(&cluster, "the absent host is forgotten", |status| status["volumes"][0]["hosts"][0].is_null())?;
     cluster.stop()?;
     Ok(Outcome::Passed)
 }

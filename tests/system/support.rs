@@ -37,6 +37,11 @@ pub(crate) fn io(image: &str, command: &str, range: Range<u64>) -> Result<()> {
     Ok(())
 }
 
+/// Checks that the target answers a read of one MiB with UNRECOVERED READ ERROR. No other failure will do.
+pub(crate) fn expect_unreadable(url: &str, mib: u64) -> Result<()> {
+    refused(io(url, "read", mib..mib + 1).map(|()| String::new()), "(0x1100)")
+}
+
 /// Checks the pattern of each MiB.
 pub(crate) fn expect_patterns(image: &str, patterns: &[u8]) -> Result<()> {
     (0..).zip(patterns).try_for_each(|(mib, pattern)| io(image, &format!("read -P {pattern}"), mib..mib + 1))
@@ -92,6 +97,15 @@ impl Degraded {
         let up = Self(cluster.up_command()?.stdout(Stdio::null()).stderr(log).spawn()?);
         wait_status(cluster, "the pools run", |status| {
             status["pools"].as_array().is_some_and(|pools| pools.iter().all(|pool| pool["state"] == "Online"))
+        })?;
+        Ok(up)
+    }
+
+    /// Also waits until the target serves every volume, which may be later than the pools' start.
+    pub(crate) fn serving(cluster: &Cluster) -> Result<Self> {
+        let up = Self::up(cluster)?;
+        wait_status(cluster, "the volumes are served", |status| {
+            status["volumes"].as_array().is_some_and(|all| all.iter().all(|volume| volume["target_state"] == "online"))
         })?;
         Ok(up)
     }

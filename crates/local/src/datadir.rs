@@ -3,6 +3,7 @@
 //! ```text
 //! DIR/lock                     flock held by the running supervisor; holds its pid
 //! DIR/ballast.json             format of this directory; whether the first start was completed
+//! DIR/home                     the path of its last start, which exposes a copy that shares its disks
 //! DIR/pools/pool-N/disk-M.img  the devices of pool N: all data and all metadata that matter
 //! DIR/pools/pool-N.new/        a pool being created; removed and recreated after an interruption
 //! DIR/pools/removed-UUID/      an empty pool being deleted; the next start finishes that
@@ -62,10 +63,10 @@ pub enum DataDirError {
         /// The pid in the lock file, or "unknown".
         pid: String,
     },
-    /// The format file is from a newer version, or is damaged.
+    /// The format file is from a newer version or is damaged, or a directory is not this process's to use.
     #[error("{} {detail}", path.display())]
     Format {
-        /// The format file.
+        /// The file or directory.
         path: PathBuf,
         /// What is wrong and what to do.
         detail: String,
@@ -181,7 +182,13 @@ impl DataDir {
 
     /// Opens the log of `name` for appending.
     pub(crate) fn open_log(&self, name: &str) -> Result<File, DataDirError> {
-        self.rotate_log(name)?;
+        // A process must still restart after someone has deleted the logs.
+        match fs::DirBuilder::new().mode(0o700).create(self.log()) {
+            Err(error) if error.kind() != io::ErrorKind::AlreadyExists => {
+                return Err(io_error("create", &self.log())(error));
+            }
+            _ => self.rotate_log(name)?,
+        }
         let path = self.log_file(name);
         OpenOptions::new().create(true).append(true).mode(0o600).open(&path).map_err(io_error("open", &path))
     }
@@ -280,7 +287,12 @@ impl DataDir {
         self.write_format(true)
     }
 
-    fn format_file(&self) -> PathBuf {
+    /// The file with the path at which the directory was last started.
+    pub(crate) fn home_file(&self) -> PathBuf {
+        self.root.join("home")
+    }
+
+    pub(crate) fn format_file(&self) -> PathBuf {
         self.root.join("ballast.json")
     }
 
@@ -304,8 +316,8 @@ impl DataDir {
         for entry in list(&self.pools())? {
             let Some(name) = entry.file_name().and_then(|n| n.to_str()) else { continue };
             let Some(number) = pool_number(name) else { continue };
-            // A link to a disk that is missing must not stop the other pools.
-            let devices = if entry.exists() { devices_in(&entry)? } else { Vec::new() };
+            // A disk that is missing or unreadable must not stop the other pools. The pool's own log gives the cause.
+            let devices = devices_in(&entry).unwrap_or_default();
             let bytes = devices.iter().filter_map(|device| fs::metadata(device).ok()).map(|file| file.len()).sum();
             found.push(PoolDir { name: name.to_owned(), number, devices, bytes });
         }
@@ -335,7 +347,7 @@ impl DataDir {
 
     /// Like [`Self::begin_pool`], for a pool whose directory exists and has no devices. It may be a mount point.
     pub(crate) fn begin_pool_in_place(&self, number: u32) -> Result<PathBuf, DataDirError> {
-        let staged = self.pool(&format!("pool-{number}")).join("disk-0.img.new");
+        let staged = self.pool_without_devices(number)?.join("disk-0.img.new");
         match fs::remove_file(&staged) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(io_error("remove", &staged)(error)),
             _ => Ok(staged),
@@ -344,9 +356,20 @@ impl DataDir {
 
     /// Gives the device of [`Self::begin_pool_in_place`] its name, durably.
     pub(crate) fn finish_pool_in_place(&self, number: u32) -> Result<(), DataDirError> {
-        let pool = self.pool(&format!("pool-{number}"));
+        let pool = self.pool_without_devices(number)?;
         let renamed = fs::rename(pool.join("disk-0.img.new"), pool.join("disk-0.img"));
         renamed.and_then(|()| File::open(&pool)?.sync_all()).map_err(io_error("finish", &pool))
+    }
+
+    /// An earlier listing may have failed, or a disk may have been mounted since.
+    fn pool_without_devices(&self, number: u32) -> Result<PathBuf, DataDirError> {
+        let path = self.pool(&format!("pool-{number}"));
+        if devices_in(&path)?.is_empty() {
+            return Ok(path);
+        }
+        let detail =
+            String::from("already holds a pool, which was left unchanged; start again once all disks are mounted");
+        Err(DataDirError::Format { path, detail })
     }
 
     /// Everything in a pool's directory, also what is not a device.
@@ -475,6 +498,13 @@ mod tests {
     }
 
     #[test]
+    fn a_pool_that_cannot_be_listed_has_no_devices() {
+        let (_temp, dir) = temp();
+        fs::write(dir.pool("pool-0"), "").unwrap();
+        assert_eq!(dir.scan_pools().unwrap()[0].devices.len(), 0);
+    }
+
+    #[test]
     fn an_interrupted_removal_is_finished_without_following_links() {
         let (_temp, dir) = temp();
         let kept = dir.pool("removed-by-hand");
@@ -524,5 +554,12 @@ mod tests {
         assert_eq!(fs::metadata(dir.log_file("pool-0")).unwrap().len(), 0);
         assert_eq!(fs::metadata(dir.log_file("pool-0").with_extension("log.1")).unwrap().len(), LOG_LIMIT + 1);
         assert_eq!(dir.last_log_line("target"), None);
+    }
+
+    #[test]
+    fn a_process_gets_a_log_after_the_logs_were_deleted() {
+        let temp = tempfile::tempdir().unwrap();
+        DataDir::new(temp.path()).unwrap().open_log("target").unwrap();
+        assert!(temp.path().join("log/target.log").exists());
     }
 }

@@ -37,6 +37,8 @@ pub mod up;
 pub mod internal {
     pub use crate::cluster::standalone::status::standalone_status;
     pub use crate::protocol::hosts::readmit;
+    pub use crate::protocol::undo::finish_unchanged;
     pub use crate::report::hosts::{HostReport, HostState};
+    pub use crate::up::ownership::check_user;
     pub use crate::up::pools::prepare_pools_on;
 }

@@ -10,7 +10,7 @@
 
 pub(crate) mod hosts;
 mod standby;
-mod undo;
+pub(crate) mod undo;
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -440,6 +440,9 @@ async fn exchange<T: DeserializeOwned>(
         writer.write_all(&encode(request)?).await.map_err(io)?;
         let mut line = Vec::new();
         BufReader::new(reader.take(MAX_RESPONSE_BYTES)).read_until(b'\n', &mut line).await.map_err(io)?;
+        if line.is_empty() {
+            return Err(io(io::Error::other("it gave no response, so the request may or may not have taken effect")));
+        }
         decode(&line)
     };
     tokio::time::timeout(limit, round_trip).await.map_err(|_| ProtocolError::Timeout(limit))?

@@ -56,13 +56,17 @@ pub struct DetailedStatus {
     #[doc(hidden)]
     #[serde(default)]
     pub hosts: BTreeMap<String, Vec<hosts::HostReport>>,
+    /// The targets that run, but have not responded.
+    #[doc(hidden)]
+    #[serde(default)]
+    pub unresponsive_targets: Vec<String>,
 }
 
 impl DetailedStatus {
     /// A status without details.
     pub(crate) fn from_report(report: StatusReport) -> Self {
-        let (rewind, clock_offsets_ms, nvme_portals, hosts) = Default::default();
-        Self { report, rewind, clock_offsets_ms, nvme_portals, hosts }
+        let (rewind, clock_offsets_ms, nvme_portals, hosts, unresponsive_targets) = Default::default();
+        Self { report, rewind, clock_offsets_ms, nvme_portals, hosts, unresponsive_targets }
     }
 }
 

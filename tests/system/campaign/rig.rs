@@ -266,7 +266,10 @@ impl Rig {
             }
         }
         self.wait_online()?;
-        if faults.contains(&Fault::MetadataRot) {
+        // The command may have removed that pool, whose disks are then wiped.
+        if faults.contains(&Fault::MetadataRot)
+            && self.cluster.status()?.pid(&format!("pool-{}", self.rotting)).is_some()
+        {
             // Otherwise a later round could damage the other copy of the same page.
             let pool = format!("--pool pool-{}", self.rotting);
             self.run(&format!("pool scrub start {pool}"))?;

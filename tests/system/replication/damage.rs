@@ -34,6 +34,22 @@ pub(super) fn rot(cluster: &Cluster, pool: &str, pattern: u8) -> Result<()> {
     Ok(disk.sync_all()?)
 }
 
+pub(crate) fn a_disk_with_many_bad_blocks_is_named_in_the_status() -> TestResult {
+    skip_if!(no_qemu());
+    let mut cluster = start(3, 3)?;
+    io(&cluster.url("v"), "write -P 71", 0..1)?;
+    wait_converged(&cluster)?;
+    cluster.stop()?;
+    (0..40).try_for_each(|_| rot(&cluster, "pool-1", 71))?;
+    cluster.up()?;
+    ballast(&cluster, "pool scrub start")?;
+    let is_named = |pool: &serde_json::Value| pool["detail"].to_string().contains("may be failing");
+    let status = wait_status(&cluster, "the disk is named", |status| is_named(&status["pools"][1]))?;
+    ensure!(!is_named(&status["pools"][0]) && status["pools"][1]["state"] == "Online", "{status}");
+    io(&cluster.url("v"), "read -P 71", 0..1)?;
+    Ok(Outcome::Passed)
+}
+
 pub(crate) fn a_reverted_disk_is_brought_up_to_date() -> TestResult {
     skip_if!(no_qemu());
     let mut cluster = start(3, 3)?;

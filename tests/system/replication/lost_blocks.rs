@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use ballast_tests::cluster::Cluster;
 use ballast_tests::runner::{Outcome, TestResult};
 use ballast_tests::skip_if;
@@ -10,7 +10,7 @@ use serde_json::Value;
 
 use super::damage::{copy, rot};
 use super::repair::corrupt_map;
-use crate::support::{Degraded, ballast, expect_patterns, io, no_qemu, refused, start, wait_status};
+use crate::support::{Degraded, ballast, expect_patterns, expect_unreadable, io, no_qemu, refused, start, wait_status};
 
 fn backup(cluster: &Cluster, line: &str) -> Result<String> {
     ballast(cluster, &format!("backup {line} --repository {}", cluster.scratch().join("backups").display()))
@@ -31,13 +31,14 @@ pub(crate) fn a_backup_repairs_only_the_blocks_that_it_holds() -> TestResult {
     cluster.stop()?;
     rot(&cluster, "pool-0", 71)?;
     rot(&cluster, "pool-0", 73)?;
-    let up = Degraded::up(&cluster)?;
-    ensure!(io(&url, "read", 0..1).is_err() && io(&url, "read", 1..2).is_err());
+    let up = Degraded::serving(&cluster)?;
+    expect_unreadable(&url, 0)?;
+    expect_unreadable(&url, 1)?;
     wait_status(&cluster, "the blocks are lost", is("Degraded"))?;
 
     refused(backup(&cluster, "repair v"), "blocks that stay lost: 1")?;
     io(&url, "read -P 71", 0..1)?;
-    ensure!(io(&url, "read", 1..2).is_err(), "a newer block was replaced by the backup's");
+    expect_unreadable(&url, 1).context("a newer block was replaced by the backup's")?;
     io(&url, "write -P 74", 1..2)?;
     wait_status(&cluster, "nothing is lost", is("Healthy"))?;
     drop(up);
@@ -106,11 +107,45 @@ pub(crate) fn a_clone_lists_the_lost_block_that_it_inherits() -> TestResult {
     ballast(&cluster, "volume clone v s w")?;
     cluster.stop()?;
     rot(&cluster, "pool-0", 71)?;
-    let _up = Degraded::up(&cluster)?;
-    wait_status(&cluster, "both are served", |status| status["volumes"][1]["target_state"] == "online")?;
+    let _up = Degraded::serving(&cluster)?;
     ballast(&cluster, "pool scrub start")?;
     wait_status(&cluster, "both list it", |status| {
         (0..2).all(|at| status["volumes"][at]["detail"].to_string().contains("4 KiB at offset"))
+    })?;
+    Ok(Outcome::Passed)
+}
+
+pub(crate) fn a_clone_lists_the_lost_block_that_a_read_of_its_sibling_has_found() -> TestResult {
+    skip_if!(no_qemu());
+    let mut cluster = start(1, 1)?;
+    io(&cluster.url("v"), "write -P 71", 0..1)?;
+    for line in ["snapshot create v s", "clone v s w", "clone v s x", "delete v --yes"] {
+        ballast(&cluster, &format!("volume {line}"))?;
+    }
+    cluster.stop()?;
+    rot(&cluster, "pool-0", 71)?;
+    let _up = Degraded::serving(&cluster)?;
+    expect_unreadable(&cluster.url("w"), 0)?;
+    wait_status(&cluster, "the sibling lists it", |status| {
+        let mut volumes = status["volumes"].as_array().into_iter().flatten();
+        volumes.any(|volume| volume["name"] == "x" && volume["detail"].to_string().contains("4 KiB at offset"))
+    })?;
+    Ok(Outcome::Passed)
+}
+
+pub(crate) fn a_clone_lists_the_damaged_map_page_that_a_read_of_its_origin_has_found() -> TestResult {
+    skip_if!(no_qemu());
+    let mut cluster = start(1, 1)?;
+    io(&cluster.url("v"), "write -P 1", 0..1)?;
+    io(&cluster.url("v"), "write -P 2", 1..2)?;
+    ballast(&cluster, "volume snapshot create v s")?;
+    ballast(&cluster, "volume clone v s w")?;
+    cluster.stop()?;
+    corrupt_map(&cluster, "pool-0")?;
+    let _up = Degraded::serving(&cluster)?;
+    expect_unreadable(&cluster.url("v"), 0)?;
+    wait_status(&cluster, "the clone lists it", |status| {
+        status["volumes"][1]["detail"].to_string().contains("offset 0 of the volume")
     })?;
     Ok(Outcome::Passed)
 }
@@ -127,8 +162,7 @@ pub(crate) fn a_damaged_map_page_is_listed_for_as_long_as_a_view_shows_it() -> T
     io(&cluster.url("w"), "write -P 4", 0..2)?;
     cluster.stop()?;
     corrupt_map(&cluster, "pool-0")?;
-    let _up = Degraded::up(&cluster)?;
-    wait_status(&cluster, "it is served", |status| status["volumes"][0]["target_state"] == "online")?;
+    let _up = Degraded::serving(&cluster)?;
 
     ballast(&cluster, "volume snapshot rollback v s")?;
     wait_status(&cluster, "the volume's range is listed", |status| {

@@ -31,6 +31,15 @@ pub(crate) const TESTS: &[Test] = &[
     ("pools_of_format_6_open", upgrade::pools_of_format_6_open),
     ("pools_of_format_7_open", upgrade::pools_of_format_7_open),
     ("pools_of_format_8_open", upgrade::pools_of_format_8_open),
+    (
+        "a_clone_lists_the_damaged_map_page_that_a_read_of_its_origin_has_found",
+        lost_blocks::a_clone_lists_the_damaged_map_page_that_a_read_of_its_origin_has_found,
+    ),
+    (
+        "a_clone_lists_the_lost_block_that_a_read_of_its_sibling_has_found",
+        lost_blocks::a_clone_lists_the_lost_block_that_a_read_of_its_sibling_has_found,
+    ),
+    ("a_disk_with_many_bad_blocks_is_named_in_the_status", damage::a_disk_with_many_bad_blocks_is_named_in_the_status),
     ("a_reverted_disk_is_brought_up_to_date", damage::a_reverted_disk_is_brought_up_to_date),
     ("a_forked_replica_can_be_exported_and_salvaged", copies::a_forked_replica_can_be_exported_and_salvaged),
     ("a_forked_replica_is_discarded_only_on_request", copies::a_forked_replica_is_discarded_only_on_request),

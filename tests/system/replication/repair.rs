@@ -11,8 +11,8 @@ use ballast_tests::runner::{Outcome, TestResult};
 use ballast_tests::{skip_if, tools};
 
 use crate::support::{
-    Degraded, ballast, expect_patterns, image_in, io, no_qemu, plug_in, pool_with, refused, replica, start, unplug,
-    wait_converged, wait_status,
+    Degraded, ballast, expect_patterns, expect_unreadable, image_in, io, no_qemu, plug_in, pool_with, refused, replica,
+    start, unplug, wait_converged, wait_status,
 };
 
 pub(crate) fn a_replaced_disk_gets_its_replica_back() -> TestResult {
@@ -137,15 +137,15 @@ pub(crate) fn a_corrupt_map_of_an_only_replica_costs_its_range_until_that_is_wri
     cluster.stop()?;
     corrupt_map(&cluster, "pool-0")?;
     cluster.up()?;
-    ensure!(io(&url, "read -P 1", 0..1).is_err());
+    expect_unreadable(&url, 0)?;
     let is_degraded = |status: &serde_json::Value| status["volumes"][0]["state"] == "Degraded";
     wait_status(&cluster, "the read is reported", is_degraded)?;
     io(&url, "write -P 3", 0..1)?;
     cluster.stop()?;
-    let _up = Degraded::up(&cluster)?;
+    let _up = Degraded::serving(&cluster)?;
     wait_status(&cluster, "the damage is remembered", is_degraded)?;
     io(&url, "read -P 3", 0..1)?;
-    ensure!(io(&url, "read -P 2", 1..2).is_err() && io(&url, "read -P 0", 1..2).is_err());
+    expect_unreadable(&url, 1)?;
     io(&url, "write -P 2", 1..2)?;
     wait_status(&cluster, "the volume is healed", |status| status["volumes"][0]["state"] == "Healthy")?;
     io(&url, "read -P 2", 1..4)?;

@@ -68,7 +68,7 @@ pub(crate) fn a_returning_majority_does_not_undo_a_salvage() -> TestResult {
     cluster.kill_everything()?;
     plug_in(&cluster, "pool-1")?;
     plug_in(&cluster, "pool-2")?;
-    let _up = Degraded::up(&cluster)?;
+    let _up = Degraded::serving(&cluster)?;
     wait_status(&cluster, "both replicas are kept", |status| {
         let volume = &status["volumes"][0];
         volume["state"] == "Degraded"

@@ -48,7 +48,7 @@ pub(crate) enum VolumeCommand {
     Salvage(VolumeSalvageArgs),
     /// Delete a replica that is kept because it may hold data that the others lack
     DiscardReplica(DiscardReplicaArgs),
-    /// Let a refused host log in again, after its old mount is gone
+    /// Let a refused host log in again, or forget an absent one, after its old mount is gone
     Readmit(VolumeReadmitArgs),
     /// Create, list, delete or roll back to snapshots
     #[command(subcommand)]

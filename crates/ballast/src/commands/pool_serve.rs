@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use ballast_api::internal::StoredStamp;
 use ballast_local::datadir::{DataDirError, devices_in};
 use ballast_pool::internal::Opener;
-use ballast_pool::{DeviceConfig, OpenOptions, Pool, PoolConfig, PoolError, Stamp, label_of};
+use ballast_pool::{DeviceConfig, OpenOptions, Pool, PoolConfig, PoolError, ScrubState, SideState, Stamp, label_of};
 use ballast_replica::members::Members;
 use ballast_replica::{ServeOptions, serve_with};
 use ballast_rpc::{Endpoint, Subnet};
@@ -44,8 +44,7 @@ pub(super) async fn run(args: PoolServeArgs) -> anyhow::Result<()> {
     // Recovery reads the journal with blocking I/O.
     let (leaving, wanted) = (args.leaving.clone(), config.clone());
     let pool = tokio::task::spawn_blocking(move || open(&config, args.create, &args.leaving, &options)).await??;
-    let stamp = args.stamps.as_ref().map(|directory| directory.join(&args.name));
-    let was_restored = was_restored(&pool, stamp.as_deref()).await?;
+    let was_restored = was_restored(&pool, &args.name, args.stamps.as_deref()).await?;
     let started = Box::new(move |members: Weak<Members>| {
         if let (Some((subnet, port)), Some(members)) = (storage, members.upgrade()) {
             members.directory().use_storage_network(subnet, move || subnet.local_address(port));
@@ -77,14 +76,22 @@ pub(super) async fn run(args: PoolServeArgs) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Compares the pool with the stamp that its control plane has stored in `file`. This comes before any replica votes,
+/// Compares the pool with the stamps that its control plane has stored in `directory`. This comes before any replica votes,
 /// so it works while no other pool and no target can tell the pool what it has lost.
-async fn was_restored(pool: &Pool, file: Option<&Path>) -> Result<bool, PoolError> {
+async fn was_restored(pool: &Pool, name: &str, directory: Option<&Path>) -> Result<bool, PoolError> {
     const MAX_BYTES: u64 = 256;
-    let mut text = String::new();
-    let read = file.map(|file| std::fs::File::open(file)?.take(MAX_BYTES).read_to_string(&mut text));
-    let stored = read.and_then(|read| StoredStamp::parse(&text).filter(|_| read.is_ok()));
-    let Some(stored) = stored.filter(|stored| stored.pool == pool.id()) else { return Ok(false) };
+    let Some(directory) = directory else { return Ok(false) };
+    let read = |file: PathBuf| {
+        let mut text = String::new();
+        std::fs::File::open(file).ok()?.take(MAX_BYTES).read_to_string(&mut text).ok()?;
+        StoredStamp::parse(&text).filter(|stored| stored.pool == pool.id())
+    };
+    // The first start under a new name, which may be that of an old copy, finds the stamp under an earlier one.
+    let under_any_name = || {
+        let files = std::fs::read_dir(directory).ok()?.flatten();
+        files.filter_map(|file| read(file.path())).max_by_key(|stored| stored.batch)
+    };
+    let Some(stored) = read(directory.join(name)).or_else(under_any_name) else { return Ok(false) };
     let was_restored = pool.check_stored_stamp(Stamp::new(stored.opening, stored.batch)).await?;
     if was_restored {
         tracing::error!("this pool has lost writes that it had acknowledged: its disks were reverted to an older copy");
@@ -103,8 +110,50 @@ fn storage_port(listen: &Endpoint, subnet: Subnet) -> anyhow::Result<u16> {
 /// The interval between attempts to replace mirror legs.
 const REPLACE_INTERVAL: Duration = Duration::from_secs(60);
 
+/// How often the scrub before a replacement is looked at.
+const SCRUB_INTERVAL: Duration = Duration::from_millis(500);
+
+/// A healthy leg is released when its replacement begins, so it first repairs what is corrupt on the other legs. That ends
+/// early if the scrub is cancelled, or if no leaving leg is Online any more. If damage remains, the administrator decides.
+async fn scrub_while_leaving(pool: &Pool, leaving: &[PathBuf]) {
+    let has_online_leg = || {
+        let mut legs = pool.stats().devices.into_iter().flat_map(|device| device.sides);
+        legs.any(|leg| leg.state == SideState::Online && leaving.iter().any(|path| Path::new(&leg.name) == path))
+    };
+    if !has_online_leg() {
+        return;
+    }
+    tracing::info!(
+        "scrubbing the pool before a healthy mirror leg is replaced; cancel the scrub to replace it at once"
+    );
+    let mut must_pause = false;
+    loop {
+        let (handle, before) = (pool.clone(), pool.scrub_status().last);
+        // A scrub that is in progress may have passed a block long ago. A pool that refuses this is closed or faulted, and
+        // then refuses the replacement too.
+        let restart = move || {
+            handle.cancel_scrub()?;
+            handle.start_scrub()?;
+            if must_pause { handle.pause_scrub() } else { Ok(false) }
+        };
+        _ = tokio::task::spawn_blocking(restart).await;
+        while pool.scrub_status().state != ScrubState::Idle && has_online_leg() {
+            tokio::time::sleep(SCRUB_INTERVAL).await;
+        }
+        let result = pool.scrub_status().last.filter(|last| Some(*last) != before && has_online_leg());
+        let Some(unrepaired) = result.map(|result| result.unrepaired).filter(|blocks| *blocks > 0) else { return };
+        tracing::error!(
+            unrepaired,
+            "the old mirror leg stays, because it may have the only good copy of a damaged block; a new scrub is paused: \
+             resume it to check again, or cancel it to replace the leg regardless"
+        );
+        must_pause = true;
+    }
+}
+
 /// Retries until all `leaving` devices are replaced, or the pool is closed or fenced.
 async fn replace(pool: Pool, config: PoolConfig, leaving: Vec<PathBuf>) {
+    scrub_while_leaving(&pool, &leaving).await;
     loop {
         let (handle, config, leaving) = (pool.clone(), config.clone(), leaving.clone());
         match tokio::task::spawn_blocking(move || handle.replace_leaving(&config, &leaving)).await {

@@ -52,7 +52,7 @@ pub(super) async fn status(args: StatusArgs) -> anyhow::Result<()> {
 /// `ballast status --check`
 pub(super) async fn check(args: StatusArgs) -> anyhow::Result<()> {
     let (health, problems) = match tokio::time::timeout(CHECK_TIMEOUT, fetch(&args)).await {
-        Ok(Ok(status)) => Health::of(&status.report),
+        Ok(Ok(status)) => Health::of(&status),
         Ok(Err(error)) => (Health::Offline, vec![error.to_string()]),
         Err(_) => (Health::Offline, vec![format!("Ballast has not responded for {} s", CHECK_TIMEOUT.as_secs())]),
     };

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use anyhow::{anyhow, ensure};
 use ballast_local::datadir::DataDir;
-use ballast_local::internal::prepare_pools_on;
+use ballast_local::internal::{check_user, prepare_pools_on};
 use ballast_local::supervisor::TargetOptions;
 use ballast_local::up::{NvmeOptions, Running, UpError, UpOptions, check_portals};
 use ballast_target::server::secrets::read_accounts;
@@ -46,10 +46,11 @@ pub(super) async fn run(args: UpArgs, child_args: Vec<OsString>) -> anyhow::Resu
     nvme.standby = args.nvme_standby;
     nvme.new_volumes = args.protocol.unwrap_or_default();
     ensure!(
-        !args.require_initialized || dir.is_initialized()?,
+        !args.require_initialized || (dir.is_initialized()? && dir.scan_pools().is_ok_and(|pools| !pools.is_empty())),
         "{} is not an initialized data directory; mount its disk, or start once without --require-initialized",
         dir.root().display()
     );
+    check_user(&dir)?;
     dir.create()?;
     let _lock = dir.lock()?;
     args.settings.notes().iter().for_each(|note| progress(note));
@@ -69,10 +70,6 @@ pub(super) async fn run(args: UpArgs, child_args: Vec<OsString>) -> anyhow::Resu
     for (name, address) in &metrics {
         progress(&format!("metrics of {name}: http://{address}/metrics"));
     }
-    // Startup must continue on a full disk, because freeing space needs a running cluster.
-    if let Err(error) = args.settings.save() {
-        progress(&format!("WARNING: cannot save the options: {error}; give them again at the next start"));
-    }
     let extra_args = |name: &str| {
         let mut extra = super::exporter::child_args(&metrics, name);
         if pools.iter().any(|pool| pool.name == name) {
@@ -86,6 +83,11 @@ pub(super) async fn run(args: UpArgs, child_args: Vec<OsString>) -> anyhow::Resu
     }
     let bring_up = async {
         running.bring_up(initialized).await?;
+        // Only now, so that a start that fails changes no option.
+        // Startup must continue on a full disk, because freeing space needs a running cluster.
+        if let Err(error) = args.settings.save() {
+            progress(&format!("WARNING: cannot save the options: {error}; give them again at the next start"));
+        }
         let status = running.status().await;
         let volumes = || status.volumes.iter().map(|volume| volume.name.as_str());
         for name in read_only.iter().filter(|name| !volumes().any(|volume| volume == name.as_str())) {

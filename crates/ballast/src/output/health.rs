@@ -1,6 +1,6 @@
 //! The overall health of a local cluster.
 
-use ballast_local::report::{PoolState, ProcessState, StatusReport, VolumeState};
+use ballast_local::report::{DetailedStatus, PoolState, ProcessState, VolumeState};
 use serde::Serialize;
 
 /// The values are the exit statuses of `status --check`, and those of a monitoring plugin.
@@ -15,7 +15,8 @@ pub(crate) enum Health {
 
 impl Health {
     /// The health, and a phrase for each thing that lowers it.
-    pub(crate) fn of(report: &StatusReport) -> (Self, Vec<String>) {
+    pub(crate) fn of(status: &DetailedStatus) -> (Self, Vec<String>) {
+        let report = &status.report;
         let volumes = report.volumes.iter().filter(|volume| volume.state != VolumeState::Healthy);
         let mut problems: Vec<_> =
             volumes.clone().map(|volume| format!("volume {} is {}", volume.name, volume.state)).collect();
@@ -28,6 +29,7 @@ impl Health {
         }
         let stopped = report.processes.iter().filter(|process| process.state != ProcessState::Running);
         problems.extend(stopped.map(|process| format!("{} is not running", process.name)));
+        problems.extend(status.unresponsive_targets.iter().map(|name| format!("{name} does not respond")));
         let health = if volumes.clone().any(|volume| volume.state != VolumeState::Degraded) {
             Self::Offline
         } else if problems.is_empty() {

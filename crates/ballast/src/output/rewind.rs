@@ -61,7 +61,7 @@ impl<'a> Status<'a> {
             portal,
             nvme_portals: &status.nvme_portals,
             data_dir,
-            health: Health::of(&status.report).0,
+            health: Health::of(status).0,
             processes,
             volumes: volumes.collect(),
             pools: pools.collect(),

@@ -1,5 +1,7 @@
 //! `ballast up` as a service, and the signals that its commands get.
 
+mod careless;
+
 use std::os::unix::net::UnixDatagram;
 
 use super::*;
@@ -37,6 +39,13 @@ fn the_units_command_needs_a_first_start_keeps_its_options_and_notifies_systemd(
     std::fs::write(accounts.join("node.session.auth.password"), "SecretSecret12").unwrap();
     stop(up(&data, &portal, &["--pools", "1", "--chap", accounts.to_str().unwrap()]), Signal::TERM);
     assert_eq!(check(&data), Some(2));
+    let (success, printed) = run(&data, &["up", "--reset", "chap", "--volume", "huge=2Pi"]);
+    assert!(!success && printed.contains("invalid volume size"), "a failed start keeps CHAP on: {printed}");
+    std::fs::rename(data.join("pools"), temp.path().join("unmounted")).unwrap();
+    std::fs::create_dir(data.join("pools")).unwrap();
+    let (success, printed) = run(&data, &args);
+    assert!(!success && printed.contains("mount its disk"), "{printed}");
+    std::fs::rename(temp.path().join("unmounted"), data.join("pools")).unwrap();
 
     let systemd = UnixDatagram::bind(&socket).unwrap();
     systemd.set_read_timeout(Some(TIMEOUT)).unwrap();
@@ -77,6 +86,47 @@ fn the_check_tells_a_degraded_volume_from_one_that_is_not_served() {
         kill_process(pid, Signal::KILL).unwrap();
         until("the loss shows", || (check(dir) == Some(expected)).then_some(()));
     }
+}
+
+#[test]
+fn a_pool_that_is_away_or_has_moved_keeps_its_volume() {
+    let (temp, portal) = (tempfile::tempdir().unwrap(), free_address());
+    let (dir, options) = (temp.path(), ["--pools", "2", "--replicas", "1", "--volume", "db=8Mi"]);
+    let first = up(dir, &portal, &options);
+    wait_healthy(dir);
+    let volume = status(dir)["volumes"][0].clone();
+    stop(first, Signal::TERM);
+    let home = dir.join("pools").join(volume["replicas"][0]["pool"].as_str().unwrap()).join("disk-0.img");
+    let moved = dir.join("pools/pool-2/disk-0.img");
+    std::fs::create_dir(dir.join("pools/pool-2")).unwrap();
+    std::fs::rename(&home, &moved).unwrap();
+    let second = up(dir, &portal, &options);
+    wait_healthy(dir);
+    assert_eq!(status(dir)["volumes"][0]["replicas"][0]["pool"], "pool-2");
+    stop(second, Signal::TERM);
+
+    std::fs::rename(&moved, dir.join("away")).unwrap();
+    std::fs::remove_dir_all(dir.join("registry")).unwrap();
+    let _third = up(dir, &portal, &options);
+    assert!(names(&status(dir)).is_empty(), "no empty volume takes the name");
+    std::fs::rename(dir.join("away"), &moved).unwrap();
+    until("the volume is back", || (status(dir)["volumes"][0]["id"] == volume["id"]).then_some(()));
+    assert_eq!(names(&status(dir)), ["db"]);
+}
+
+#[test]
+fn the_check_notices_a_frozen_target_and_unreadable_records_of_hosts() {
+    let temp = tempfile::tempdir().unwrap();
+    let dir = temp.path();
+    let _up = up(dir, &free_address(), &["--pools", "1", "--standby", &free_address()]);
+    until("all is healthy", || (check(dir) == Some(0)).then_some(()));
+    std::fs::write(dir.join("hosts"), "").unwrap();
+    assert_eq!(check(dir), Some(2));
+    std::fs::remove_file(dir.join("hosts")).unwrap();
+    assert_eq!(status(dir)["processes"][2]["name"], "standby");
+    kill_process(pids(&status(dir))[2], Signal::STOP).unwrap();
+    let (success, printed) = run(dir, &["status", "--check"]);
+    assert!(!success && printed.contains("standby does not respond"), "{printed}");
 }
 
 #[test]

@@ -5,17 +5,24 @@
 //! volume.
 
 use ballast_api::PoolId;
+use ballast_api::control::PoolStatus;
 
 use super::{Cluster, ClusterError, Node};
+use crate::datadir::devices_in;
 
 /// The message for the user about the copy `name`.
 pub(super) fn refusal(name: &str, original: &str) -> String {
-    format!("refused as a duplicate of {original}; stop ballast and remove pools/{name}")
+    format!("refused as a duplicate of {original}; stop ballast, and move pools/{name} out of the data directory")
 }
 
 impl Cluster {
     /// The name of another local pool that has `id`. Fails while that pool is still starting.
-    pub(super) async fn find_original(&self, node: &Node, id: PoolId) -> Result<Option<String>, ClusterError> {
+    pub(super) async fn find_original(
+        &self,
+        node: &Node,
+        id: PoolId,
+        own: &PoolStatus,
+    ) -> Result<Option<String>, ClusterError> {
         let known = self.table.borrow().pools.get(&id).map(|pool| pool.name.clone());
         let Some(other) = self.pools().find(|other| Some(&other.name) == known.as_ref() && other.name != node.name)
         else {
@@ -24,6 +31,10 @@ impl Cluster {
         let has_id = match other.rpc.pool_status().await {
             // If the id differs, the directories were renamed.
             Ok(status) => status.pool[..] == id.as_bytes()[..],
+            // The pool has moved here, unless this is an old copy of it and the real disk is not mounted.
+            Err(_) if !devices_in(&self.dir.pool(&other.name)).is_ok_and(|it| it.iter().any(|it| it.exists())) => {
+                own.replicas.iter().any(|replica| replica.recovering)
+            }
             Err(_) if other.status.borrow().last_exit.is_some() => true,
             Err(error) => return Err(error.into()),
         };

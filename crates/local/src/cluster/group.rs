@@ -87,6 +87,11 @@ impl Cluster {
         let earlier = self.sweep(&scans).await?;
         let members = volumes.iter().map(|volume| self.group_member(volume, name, &scans, &earlier));
         let members = members.collect::<Result<Vec<_>, _>>()?;
+        for volume in volumes {
+            if self.is_marked_in_log(&self.ready_volume(volume)?).await {
+                return Err(SnapshotError::Restoring(volume.clone()).into());
+            }
+        }
         let requested_s = now_s();
         let new = members.iter().map(|one| PendingSnapshot { volume: one.volume, snapshot: one.snapshot, requested_s });
         let pending = earlier.iter().copied().chain(new).collect();

@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 use std::io;
 
+use ballast_api::Cause;
+use ballast_planner::internal::verdict::Hold;
 use ballast_target::internal::{HostRecords, RecordedHost};
 
 use super::Cluster;
@@ -15,7 +17,7 @@ use crate::report::hosts::{HostReport, HostState};
 pub(crate) enum ReadmitError {
     #[error(transparent)]
     Volume(#[from] VolumeError),
-    #[error("volume {volume} refuses no host of that name; see `ballast volume show {volume}`")]
+    #[error("volume {volume} has no refused or absent host of that name; see `ballast volume show {volume}`")]
     NotRefused { volume: VolumeName },
     #[error("cannot change the records of the volume's hosts: {0}")]
     Records(#[from] io::Error),
@@ -30,28 +32,43 @@ impl Cluster {
     /// The caller has closed the volume.
     pub(super) async fn shut_out_hosts(&self, volume: &Volume) -> Result<(), VolumeError> {
         self.ensure_unused(volume).await?;
+        self.outdate_hosts(volume).await
+    }
+
+    /// Shuts out the absent hosts of a volume that has no sessions, and gets none meanwhile.
+    pub(super) async fn outdate_hosts(&self, volume: &Volume) -> Result<(), VolumeError> {
         let records = self.host_records(&volume.name);
         let outdated = async { tokio::task::spawn_blocking(move || records.outdate()).await? };
         Ok(outdated.await.map_err(SnapshotError::Intent)?)
     }
 
-    /// Lets a host resume an attachment from before the volume's contents changed.
+    /// Lets a host resume an attachment from before the volume's contents changed, and forgets one that is absent.
     pub(crate) async fn readmit(&self, name: &VolumeName, host: String) -> Result<(), ReadmitError> {
         let _change = self.changes.lock().await;
         let (id, records) = (self.ready_volume(name)?.id, self.host_records(name));
-        match tokio::task::spawn_blocking(move || records.readmit(id, &host)).await.map_err(io::Error::from)?? {
+        let status = self.detailed_status().await;
+        // Without the target's response, a connected host is listed as absent too.
+        let is_known = status.report.volumes.iter().any(|it| it.name == name.as_str() && it.sessions.is_some());
+        let mut hosts = status.hosts.get(name.as_str()).into_iter().flatten();
+        let is_absent =
+            is_known && hosts.any(|it| it.state == HostState::Absent && it.name.eq_ignore_ascii_case(&host));
+        let change = move || if is_absent { records.forget(id, &host) } else { records.readmit(id, &host) };
+        match tokio::task::spawn_blocking(change).await.map_err(io::Error::from)?? {
             0 => Err(ReadmitError::NotRefused { volume: name.clone() }),
             _ => Ok(()),
         }
     }
 
+    /// Explains that the targets refuse every login, as they do while they cannot read the records.
+    pub(super) fn hosts_hold(&self, volume: &Volume) -> Option<Hold> {
+        let error = self.host_records(&volume.name).hosts(volume.id).err()?;
+        let text = format!("no host can log in, because {} cannot be read: {error}", self.dir.hosts().display());
+        Some(Hold { cause: Cause::TargetNotServing, text })
+    }
+
     /// `connected` has the hosts that the serving target reports.
     pub(super) fn hosts(&self, volume: &Volume, connected: &[String]) -> Vec<HostReport> {
-        let recorded = self.host_records(&volume.name).hosts(volume.id).unwrap_or_else(|error| {
-            tracing::warn!(volume = %volume.name, %error, "cannot read the records of the volume's hosts");
-            Vec::new()
-        });
-        describe(recorded, connected)
+        describe(self.host_records(&volume.name).hosts(volume.id).unwrap_or_default(), connected)
     }
 }
 

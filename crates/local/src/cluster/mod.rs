@@ -246,6 +246,12 @@ impl Cluster {
         self.nodes.iter().filter(|node| node.kind == ProcessKind::Pool && !node.is_removed())
     }
 
+    /// A pool whose volumes are unknown, because it has not responded since the registry was created.
+    pub(crate) fn unidentified_pool(&self) -> Option<&str> {
+        let is_known = |node: &&Node| node.original().is_some() || self.table.borrow().pool_named(&node.name).is_some();
+        self.pools().find(|node| !is_known(node)).map(|node| node.name.as_str())
+    }
+
     /// The pools that are not being drained.
     fn open_pools(&self) -> impl Iterator<Item = &Node> {
         let is_draining = |node: &Node| self.table.borrow().pool_named(&node.name).is_some_and(|pool| pool.draining);
@@ -280,7 +286,7 @@ impl Cluster {
                 if node.is_removed() {
                     return Ok(());
                 }
-                let original = self.find_original(node, id).await?;
+                let original = self.find_original(node, id, &status).await?;
                 node.original.send_replace(original.clone());
                 if let Some(original) = original {
                     return self.refuse(node, &original).await;
@@ -398,6 +404,9 @@ impl Cluster {
         }
         let mut served = plan.changed.iter().any(|volume| volume.phase == Phase::Ready) || !plan.removed.is_empty();
         for volume in plan.changed {
+            if !self.table.borrow().volumes.contains_key(&volume.id) {
+                self.table.send_modify(|table| _ = table.adopted.insert(volume.id));
+            }
             self.save(volume).await?;
         }
         for id in plan.removed {

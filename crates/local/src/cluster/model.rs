@@ -1,6 +1,6 @@
 //! The supervisor's records of pools and volumes. Plain data, without any status.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
 use ballast_api::control::ReplicaStatus;
@@ -151,6 +151,8 @@ pub(crate) struct Table {
     pub(crate) pools: BTreeMap<PoolId, PoolRecord>,
     /// Includes tombstones.
     pub(crate) volumes: BTreeMap<VolumeId, Volume>,
+    /// The volumes that this run has found in the pools, without a record. It is not stored.
+    pub(crate) adopted: BTreeSet<VolumeId>,
 }
 
 impl Table {

@@ -8,10 +8,11 @@
 //! Deleting  some replicas                             delete them
 //! Deleting  none, and all members' pools responded    remove the record
 //! Creating  some or no replicas, all pools responded  create the missing replicas, form the group
-//! Ready     none, and all members' pools responded    remove the record, which is stale
+//! Ready     none, and all members' pools responded    keep the record: a pool may have been restored
 //! Ready     some                                      take the size and members from the pools
 //! (none)    replicas, group formed                    adopt the volume
 //! (none)    replicas, group not formed                adopt it as Creating and complete it
+//! (any)     a minority of a deleted volume            give its name back to the volume that succeeded it
 //! ```
 //! Invariants: a replica is never recreated in a group that was formed, since it would come back
 //! with an empty log under an id that has voted. A replica is deleted only for a tombstone. Nothing
@@ -88,14 +89,50 @@ pub(crate) fn reconcile(table: &Table, scans: &[PoolScan]) -> Plan {
     }
     let mut plan = Plan::default();
     for volume in table.volumes.values() {
-        let replicas = found.remove(&volume.id).unwrap_or_default();
-        plan_known_volume(volume, &replicas, &responded, &mut plan);
+        plan_known_volume(volume, found.get(&volume.id).map_or(&[], Vec::as_slice), &responded, &mut plan);
     }
     let mut names: BTreeSet<VolumeName> = table.live().map(|volume| volume.name.clone()).collect();
-    for (id, replicas) in found {
-        adopt_volume(id, &replicas, &responded, &mut names, &mut plan);
+    for (id, replicas) in found.iter().filter(|(id, _)| !table.volumes.contains_key(id)) {
+        adopt_volume(*id, replicas, &responded, &mut names, &mut plan);
     }
+    return_names(table, &found, &responded, &mut names, &mut plan);
     plan
+}
+
+/// After a lost registry, a replica that missed its volume's deletion can be adopted first, and so take the name of
+/// the volume that succeeded it. That shows once a majority of its members has responded without a replica. A name
+/// that the registry has recorded stays, because restored pools lack replicas too.
+fn return_names(
+    table: &Table,
+    found: &BTreeMap<VolumeId, Vec<(PoolId, &FoundReplica)>>,
+    responded: &BTreeSet<PoolId>,
+    names: &mut BTreeSet<VolumeName>,
+    plan: &mut Plan,
+) {
+    let is_remnant = |volume: &Volume| {
+        let has_replica = |pool| found.get(&volume.id).into_iter().flatten().any(|(holder, _)| *holder == pool);
+        let lacking = volume.members.iter().filter(|it| responded.contains(&it.pool) && !has_replica(it.pool));
+        lacking.count() >= volume.quorum()
+    };
+    let planned = table.live().chain(&plan.changed).filter(|volume| !plan.removed.contains(&volume.id));
+    let mut volumes: BTreeMap<VolumeId, Volume> = planned.map(|volume| (volume.id, volume.clone())).collect();
+    for (id, replicas) in found {
+        let Some((own, volume)) = newest(replicas).zip(volumes.get(id).cloned()) else { continue };
+        if volume.name.as_str() == own.name || is_remnant(&volume) {
+            continue;
+        }
+        let holder = volumes.values().find(|other| other.name.as_str() == own.name && other.phase == Phase::Ready);
+        let is_adopted = |id| table.adopted.contains(id) || !table.volumes.contains_key(id);
+        let Some(holder) = holder.filter(|it| is_adopted(&it.id) && is_remnant(it)).cloned() else { continue };
+        let substitute = free_name(&own.name, holder.id, names);
+        plan.notes.push(format!("volume {} was deleted; listing what is left of it as {substitute}", holder.id));
+        names.insert(substitute.clone());
+        // The holder comes first, so that no two records have one name.
+        for renamed in [Volume { name: substitute, ..holder.clone() }, Volume { name: holder.name, ..volume }] {
+            volumes.insert(renamed.id, renamed.clone());
+            plan.changed.push(renamed);
+        }
+    }
 }
 
 fn plan_known_volume(
@@ -111,13 +148,6 @@ fn plan_known_volume(
             plan.actions.extend(replicas.iter().map(|(pool, _)| Action::Delete { volume: volume.id, pool: *pool }));
         }
         Phase::Creating => plan_creation(volume, replicas, all_responded, plan),
-        Phase::Ready if replicas.is_empty() && all_responded => {
-            plan.notes.push(format!(
-                "volume {} no longer exists in any of its pools; removing it from the registry",
-                volume.name
-            ));
-            plan.removed.push(volume.id);
-        }
         Phase::Ready => {
             let Some(newest) = newest(replicas).filter(|newest| !volume.roster().supersedes(&newest.voters)) else {
                 return;

@@ -15,6 +15,7 @@ use super::model::{Phase, Volume};
 use super::volumes::NewVolume;
 use super::{Cluster, Location};
 use crate::backups::{IMAGE_PREFIX, RestoreMarker, is_standby};
+use crate::names::VolumeName;
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum RestoreError {
@@ -24,6 +25,20 @@ pub(crate) enum RestoreError {
     Marker(#[from] io::Error),
     #[error("the volume was deleted during the restore")]
     Deleted,
+    #[error(
+        "volume {0} has snapshots, so it was in use; if the data directory was restored from a copy, stop ballast and \
+         delete restores/{1} there; otherwise delete the volume first"
+    )]
+    WasInUse(VolumeName, VolumeId),
+}
+
+/// For a volume whose log has the mark of unfinished work, while the data directory has none.
+pub(super) fn unrecorded_hold() -> Hold {
+    let text = String::from(
+        "its contents are incomplete, and the data directory has lost the record of the import, restore, standby or revert \
+         that was writing it; repeat a revert, and otherwise delete the volume",
+    );
+    Hold { cause: Cause::Restoring, text }
 }
 
 impl Cluster {
@@ -40,6 +55,11 @@ impl Cluster {
             && RestoreMarker::of(&self.dir, earlier.id).is_set()?
             && !RestoreMarker::of(&self.dir, earlier.id).is_standby()?
         {
+            let scans = self.scan().await;
+            let mut replicas = scans.iter().flat_map(|(_, status)| &status.replicas);
+            if replicas.any(|replica| replica.volume == earlier.id.to_bytes() && !replica.snapshots.is_empty()) {
+                return Err(RestoreError::WasInUse(earlier.name, earlier.id));
+            }
             self.delete(earlier).await?;
         }
         let volume = self.plan_volume(new).await?;
@@ -65,6 +85,16 @@ impl Cluster {
     /// Whether the volume may hold a partial restore. That includes a standby.
     pub(super) fn is_restoring(&self, id: VolumeId) -> bool {
         RestoreMarker::of(&self.dir, id).is_set().unwrap_or(true)
+    }
+
+    /// Whether the volume's leader reports unfinished work, which the data directory may have forgotten.
+    pub(super) async fn is_marked_in_log(&self, volume: &Volume) -> bool {
+        let reports = volume.replicas().map(async |member| match self.locate(member.pool) {
+            Location::Here(node) if node.is_running() => node.rpc.pool_report().await.ok(),
+            _ => None,
+        });
+        let reports = futures_util::future::join_all(reports).await;
+        reports.iter().flatten().any(|report| report.incomplete.contains(&volume.id.to_bytes()))
     }
 
     pub(super) fn refuse_standby(&self, volume: &Volume) -> Result<(), SnapshotError> {

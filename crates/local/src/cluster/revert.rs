@@ -1,9 +1,8 @@
 //! Volumes that are reverted in place. The command writes them; this module keeps them from being served.
 //!
 //! ```text
-//! begin:  close the volume -> check for sessions -> shut out absent hosts -> record the intent
-//!         -> remove it from the targets
-//! finish: remove the intent -> add it to the targets
+//! begin:  close the volume -> check for sessions -> record the intent -> remove it from the targets
+//! finish: shut out absent hosts, if a block was written -> remove the intent -> add it to the targets
 //! ```
 //! The command's takeover fences a target for good, so every target must drop the volume first.
 
@@ -55,7 +54,7 @@ impl Cluster {
     }
 
     async fn withdraw(&self, volume: &Volume, intent: RevertIntent) -> Result<(), VolumeError> {
-        self.shut_out_hosts(volume).await?;
+        self.ensure_unused(volume).await?;
         self.record_revert(volume.id, Some(intent)).await?;
         match self.push_volumes_or_retry().await {
             true => Ok(()),
@@ -90,8 +89,12 @@ impl Cluster {
     }
 
     /// Serves the volume again. Returns whether the targets were updated already. Idempotent.
-    pub(crate) async fn finish_revert(&self, id: VolumeId) -> Result<bool, VolumeError> {
+    pub(crate) async fn finish_revert(&self, id: VolumeId, is_unchanged: bool) -> Result<bool, VolumeError> {
         let _change = self.changes.lock().await;
+        let volume = self.table.borrow().volumes.get(&id).cloned();
+        if let Some(volume) = volume.filter(|_| !is_unchanged && self.is_reverting(id)) {
+            self.outdate_hosts(&volume).await?;
+        }
         self.record_revert(id, None).await?;
         Ok(self.push_volumes_or_retry().await)
     }

@@ -112,8 +112,12 @@ impl Cluster {
         let _change = self.changes.lock().await;
         let known = self.snapshots(volume).await?;
         self.check_new_snapshot(&known.volume, &name)?;
-        if self.revert_intent(known.volume.id)?.is_some_and(|revert| revert.before != name) {
-            return Err(SnapshotError::Reverting(volume.clone()).into());
+        match self.revert_intent(known.volume.id)? {
+            Some(revert) if revert.before != name => return Err(SnapshotError::Reverting(volume.clone()).into()),
+            None if self.is_marked_in_log(&known.volume).await => {
+                return Err(SnapshotError::Restoring(volume.clone()).into());
+            }
+            _ => {}
         }
         if known.find(&name).is_ok() {
             return Err(SnapshotError::Exists { volume: volume.clone(), name }.into());

@@ -20,6 +20,8 @@ const INTERVAL: Duration = Duration::from_secs(2);
 struct Seen {
     stamp: Option<StoredStamp>,
     dropped: Vec<DroppedWrites>,
+    /// Whether the failure to store its stamp has been logged.
+    has_warned: bool,
 }
 
 /// Runs for as long as the supervisor does.
@@ -37,7 +39,8 @@ pub(crate) async fn store_last_stamps(cluster: &Cluster) {
 }
 
 async fn collect(cluster: &Cluster, seen: &mut HashMap<String, Seen>) {
-    let running = cluster.pools().filter(|node| node.is_running());
+    // A duplicate gets no stamp, which would vouch for it once its original is gone.
+    let running = cluster.pools().filter(|node| node.accepts_peers());
     let reports = running.map(async |node| Some((&node.name, node.rpc.brief_report(None).await.ok()?)));
     for (name, report) in futures_util::future::join_all(reports).await.into_iter().flatten() {
         let seen = seen.entry(name.clone()).or_default();
@@ -48,8 +51,9 @@ async fn collect(cluster: &Cluster, seen: &mut HashMap<String, Seen>) {
         if let Some(stamp) = pool.and_then(|pool| StoredStamp::of(pool, &report)).filter(|it| Some(*it) != seen.stamp) {
             let (directory, file) = (cluster.dir.stamps(), name.clone());
             match tokio::task::spawn_blocking(move || store(&directory, &file, stamp)).await {
-                Ok(Ok(())) => seen.stamp = Some(stamp),
-                failed => tracing::debug!(pool = name, ?failed, "cannot store the pool's stamp"),
+                Ok(Ok(())) => (seen.stamp, seen.has_warned) = (Some(stamp), false),
+                _ if std::mem::replace(&mut seen.has_warned, true) => {}
+                failed => tracing::warn!(pool = name, ?failed, "cannot store the stamp that exposes restored disks"),
             }
         }
         seen.dropped = report.dropped_writes;

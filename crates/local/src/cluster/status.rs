@@ -11,6 +11,7 @@ use super::duplicates::refusal;
 use super::health::{Response, volume_report};
 use super::leader::{leader_among, replicas_in};
 use super::model::{Table, Volume};
+use super::restore::unrecorded_hold;
 use super::{Cluster, Node};
 use crate::report::{
     DetailedStatus, DeviceReport, PoolReport, PoolState, ProcessReport, RewindReport, StatusReport, VolumeReport,
@@ -49,6 +50,8 @@ impl Cluster {
         let report = |volume: &Volume| {
             let hold =
                 self.revert_hold(volume).or_else(|| self.restore_hold(volume)).or_else(|| self.portal_hold(volume));
+            let is_marked = reports.values().any(|report| report.incomplete.contains(&volume.id.to_bytes()));
+            let hold = hold.or_else(|| is_marked.then(unrecorded_hold)).or_else(|| self.hosts_hold(volume));
             let iqn = self.frontend(volume.id).unwrap_or_default().qualify(volume.name.as_str());
             VolumeReport { iqn, ..volume_report(volume, &table, &by_id, &served(&targets, volume.id), hold) }
         };
@@ -80,7 +83,10 @@ impl Cluster {
             volumes,
             pools: pools.into_iter().map(|(node, response)| node_report(node, response, &table)).collect(),
         };
-        DetailedStatus { report, rewind, clock_offsets_ms, nvme_portals: self.nvme_portals.clone(), hosts }
+        let silent = self.targets().zip(&targets).filter(|(_, response)| matches!(response, Response::Unresponsive));
+        let unresponsive_targets = silent.map(|(node, _)| node.name.clone()).collect();
+        let nvme_portals = self.nvme_portals.clone();
+        DetailedStatus { report, rewind, clock_offsets_ms, nvme_portals, hosts, unresponsive_targets }
     }
 }
 

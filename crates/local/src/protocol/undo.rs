@@ -26,6 +26,7 @@ pub(super) enum UndoRequest {
     BeforeRevert { name: VolumeName },
     RollBackRevert { name: VolumeName },
     FinishRevert { volume: VolumeId },
+    FinishUnchanged { volume: VolumeId },
 }
 
 /// `Failed` has the same encoding as in [`Response`], which an older `ballast up` sends.
@@ -52,6 +53,13 @@ impl UndoResponse {
 
     fn done(self) -> Result<(), ProtocolError> {
         if matches!(self, Self::Done) { Ok(()) } else { Err(self.into_error()) }
+    }
+
+    fn served(self) -> Result<bool, ProtocolError> {
+        match self {
+            Self::Reverted { served } => Ok(served),
+            other => Err(other.into_error()),
+        }
     }
 
     fn before(self) -> Result<String, ProtocolError> {
@@ -171,10 +179,12 @@ pub async fn roll_back_revert(dir: &DataDir, name: VolumeName) -> Result<(), Pro
 
 /// Serves a volume again after its revert. Returns whether the targets were updated already.
 pub async fn finish_revert(dir: &DataDir, volume: VolumeId) -> Result<bool, ProtocolError> {
-    match send(dir, UndoRequest::FinishRevert { volume }).await? {
-        UndoResponse::Reverted { served } => Ok(served),
-        other => Err(other.into_error()),
-    }
+    send(dir, UndoRequest::FinishRevert { volume }).await?.served()
+}
+
+/// Like [`finish_revert`], after a revert that has written no block. Absent hosts may then still resume.
+pub async fn finish_unchanged(dir: &DataDir, volume: VolumeId) -> Result<bool, ProtocolError> {
+    send(dir, UndoRequest::FinishUnchanged { volume }).await?.served()
 }
 
 pub(super) async fn handle(request: UndoRequest, cluster: &Cluster) -> UndoResponse {
@@ -200,7 +210,10 @@ pub(super) async fn handle(request: UndoRequest, cluster: &Cluster) -> UndoRespo
         UndoRequest::BeforeRevert { name } => cluster.before_revert(&name).map(reverting),
         UndoRequest::RollBackRevert { name } => cluster.roll_back_revert(&name).await.map(done),
         UndoRequest::FinishRevert { volume } => {
-            cluster.finish_revert(volume).await.map(|served| UndoResponse::Reverted { served })
+            cluster.finish_revert(volume, false).await.map(|served| UndoResponse::Reverted { served })
+        }
+        UndoRequest::FinishUnchanged { volume } => {
+            cluster.finish_revert(volume, true).await.map(|served| UndoResponse::Reverted { served })
         }
     };
     result.unwrap_or_else(|error| UndoResponse::Failed { message: error.to_string() })

@@ -111,5 +111,10 @@ pub(crate) fn target_specs(program: &Path, dir: &DataDir, target: &TargetOptions
         ChildSpec { name: name.to_owned(), kind: ProcessKind::Target, program: program.to_owned(), args }
     };
     let standby = target.standby.map(|portal| spec(STANDBY, &[portal]));
-    std::iter::once(spec(TARGET, &target.portals)).chain(standby).collect()
+    // The standby redirects to the first portal, which its hosts must be able to reach.
+    let mut portals = target.portals.clone();
+    if let Some(standby) = target.standby.map(|portal| portal.ip()) {
+        portals.sort_by_key(|portal| (portal.ip() != standby, portal.ip().is_loopback() != standby.is_loopback()));
+    }
+    std::iter::once(spec(TARGET, &portals)).chain(standby).collect()
 }

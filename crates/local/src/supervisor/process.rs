@@ -1,7 +1,7 @@
 //! Starts, monitors, restarts and stops one child process.
 //!
 //! A task owns the child, so its pid cannot be signalled after it was reaped and reused. The task
-//! sleeps until the child exits (SIGCHLD) or a stop is requested.
+//! sleeps until the child exits (SIGCHLD), a target hangs, or a stop is requested.
 
 use std::ffi::OsString;
 use std::os::unix::process::ExitStatusExt as _;
@@ -19,6 +19,12 @@ use super::backoff::Backoff;
 use crate::datadir::DataDir;
 use crate::parent::SUPERVISOR_PID;
 use crate::report::{ProcessKind, ProcessState};
+use crate::rpc::{Rpc, RpcError};
+
+/// The pause between two status requests to a target.
+const PROBE_INTERVAL: Duration = Duration::from_secs(5);
+/// A target hangs once this many requests in a row have timed out. That takes a minute, half of an initiator's timeout.
+const MAX_SILENT_PROBES: u32 = 6;
 
 /// By default glibc keeps separate free memory for each thread, which costs a third more for large
 /// maps (docs/reference/performance.md).
@@ -110,6 +116,9 @@ impl Monitor {
                     });
                     tokio::select! {
                         exit = child.wait() => exit.map_or_else(|error| format!("wait failed: {error}"), describe),
+                        () = hangs(&self.spec.name, &self.dir), if self.spec.kind == ProcessKind::Target => {
+                            child.kill().await.map_or_else(|error| format!("kill failed: {error}"), |()| "hung".to_owned())
+                        }
                         grace = wait_for_stop(&mut self.stopped) => {
                             let exit = terminate(&mut child, grace, &self.spec.name).await;
                             return self.publish_stopped(Some(exit));
@@ -164,6 +173,17 @@ impl Monitor {
                 status.last_exit = exit;
             }
         });
+    }
+}
+
+/// Returns once a target hangs. Its hosts reconnect only to its portal, which it still holds. Other errors do not count,
+/// because a target whose socket was deleted still serves.
+async fn hangs(target: &str, dir: &DataDir) {
+    let Rpc(rpc) = Rpc::new(target, dir.socket(target));
+    let mut silent = 0;
+    while silent < MAX_SILENT_PROBES {
+        tokio::time::sleep(PROBE_INTERVAL).await;
+        silent = if matches!(rpc.target_status().await, Err(RpcError::Timeout { .. })) { silent + 1 } else { 0 };
     }
 }
 

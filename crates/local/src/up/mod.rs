@@ -6,6 +6,7 @@
 
 mod disks;
 mod nvme;
+pub(crate) mod ownership;
 pub(crate) mod pools;
 
 use std::ffi::OsString;
@@ -333,6 +334,10 @@ impl Running {
                         ByteSize(existing_bytes)
                     ));
                 }
+                continue;
+            }
+            if let Some(pool) = self.cluster.unidentified_pool() {
+                self.progress(&format!("WARNING: not creating volume {name}, because {pool} may hold it"));
                 continue;
             }
             self.progress(&format!("creating volume {}, {}", name, size));

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
 use super::disks::{self, Disk};
+use super::ownership::check_not_copied;
 use super::{UpError, UpOptions};
 use crate::datadir::{DataDir, PoolDir};
 use crate::parent::SUPERVISOR_PID;
@@ -65,9 +66,10 @@ pub async fn prepare_pools_on(
     options: &UpOptions,
     paths: &[PathBuf],
 ) -> Result<Vec<PoolDir>, UpError> {
-    dir.purge_removed_pools()?;
     let existing = dir.scan_pools()?;
-    let absolute = paths.iter().map(std::path::absolute).collect::<Result<Vec<_>, _>>();
+    check_not_copied(dir, &existing)?;
+    dir.purge_removed_pools()?;
+    let absolute = paths.iter().map(|path| disks::absolute(path)).collect::<Result<Vec<_>, _>>();
     let paths = absolute.map_err(|source| UpError::Io { action: "find a --disk", source })?;
     let new_disks = disks::unused(&paths, dir, &existing)?;
     let with_disks = u32::try_from(existing.len() + new_disks.len()).unwrap_or(u32::MAX);
@@ -117,7 +119,7 @@ async fn create(dir: &DataDir, number: u32, disk: Option<Disk>, options: &UpOpti
         }
         Some(Disk::Directory(directory)) => {
             disks::link_directory(&directory, dir, number)?;
-            return create_in_place(dir, number, options).await;
+            return create_in_place(dir, number, options).await.inspect_err(|_| disks::unlink_directory(dir, number));
         }
     }
     Ok(dir.finish_pool(number)?)

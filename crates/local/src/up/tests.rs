@@ -70,6 +70,7 @@ async fn the_default_volume_is_created_only_once() {
     for pool in &fixture.pools {
         pool.state().replicas.clear();
     }
+    std::fs::remove_dir_all(fixture.dir.registry()).unwrap();
     assert!(names(&run(&fixture, options()).await.unwrap()).is_empty());
 }
 

@@ -17,6 +17,7 @@ use super::list::printable;
 use super::local::LocalVolume;
 use super::plan::{Automatic, Known, checkpoint_prefix, default_name};
 use super::progress::Bar;
+use super::status::was_shipped_to;
 use crate::cli::backup::CreateArgs;
 use crate::output::show;
 
@@ -57,7 +58,9 @@ pub(super) async fn run(args: CreateArgs) -> anyhow::Result<()> {
     let repository = match Repository::open(&settings).await {
         Err(Error::NoRepository(_)) => {
             let automatic = Automatic::new(&repository_tags(&settings, &args.repository.repository));
-            let was_used = last.is_some() || snapshots.iter().any(|snapshot| automatic.includes(snapshot));
+            let was_used = last.is_some()
+                || snapshots.iter().any(|snapshot| automatic.includes(snapshot))
+                || was_shipped_to(&volume.dir, &settings).await?;
             create_repository(&settings, was_used && !args.new_repository).await?
         }
         opened => opened?,

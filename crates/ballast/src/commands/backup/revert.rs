@@ -14,6 +14,7 @@ use ballast_backup::{Addressing, BackupInfo, Repository};
 use ballast_backup_volume::{Error, Revert};
 use ballast_input::{text, time};
 use ballast_local::datadir::DataDir;
+use ballast_local::internal::finish_unchanged;
 use ballast_local::names::VolumeName;
 use ballast_local::protocol::{self, RevertSource};
 use ballast_local::report::SnapshotReport;
@@ -235,7 +236,8 @@ impl Reverted {
             if revert.finish().await.is_err() {
                 return Err(unfinished(error));
             }
-            self.serve().await.map_err(unfinished)?;
+            let is_sent = finish_unchanged(&self.local.dir, self.id).await.map_err(|error| unfinished(error.into()))?;
+            self.wait_until_served(is_sent).await;
             self.discard(before).await;
             return Err(Unchanged { cause: error, volume: name.clone() }.into());
         }
@@ -300,11 +302,16 @@ impl Reverted {
     }
 
     async fn serve(&self) -> anyhow::Result<()> {
-        if !(protocol::finish_revert(&self.local.dir, self.id).await? && self.local.wait_until_served().await) {
+        self.wait_until_served(protocol::finish_revert(&self.local.dir, self.id).await?).await;
+        Ok(())
+    }
+
+    /// `is_sent` tells whether the targets have received the volume.
+    async fn wait_until_served(&self, is_sent: bool) {
+        if !(is_sent && self.local.wait_until_served().await) {
             self.output
                 .message(&format!("the target does not serve the volume yet; see `{}`", self.local.command("status")));
         }
-        Ok(())
     }
 
     /// Deletes a snapshot that is no longer needed, if it exists.

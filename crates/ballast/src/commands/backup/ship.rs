@@ -6,6 +6,7 @@ use anyhow::{anyhow, bail};
 use ballast_backup::{Error, Repository, Settings};
 use ballast_local::backups;
 use ballast_local::datadir::DataDir;
+use ballast_local::internal::HostState;
 use ballast_local::names::VolumeName;
 use ballast_local::protocol::detailed_status;
 use ballast_local::standby::Placement;
@@ -42,7 +43,8 @@ pub(super) async fn ship(args: ShipArgs) -> anyhow::Result<()> {
     // The tag of a directory is stable only once that exists.
     match Repository::open(&settings).await {
         Err(Error::NoRepository(_)) => {
-            let mut was_used = last_backup(&dir, &settings).is_some();
+            let mut was_used =
+                last_backup(&dir, &settings).is_some() || status::was_shipped_to(&dir, &settings).await?;
             for volume in connect(&dir, &volumes) {
                 for tag in repository_tags(&settings, &args.repository.repository) {
                     was_used |= has_shipped(&volume, &stream(&tag)).await?;
@@ -72,7 +74,7 @@ pub(super) async fn ship(args: ShipArgs) -> anyhow::Result<()> {
         Ok(None) => {
             let detail = match control.borrow().is_unused {
                 true => "no host uses the volumes, so a standby can be promoted with --planned",
-                false => "a host may still write, so this is no planned switchover",
+                false => "a connected or absent host may still write, so this is no planned switchover",
             };
             log.set(&format!("stopped after uploading all writes; {detail}; run the command again to continue"));
             return Ok(());
@@ -84,11 +86,15 @@ pub(super) async fn ship(args: ShipArgs) -> anyhow::Result<()> {
     bail!("the last writes may be missing from the repository; run the command again to upload them: {reason}")
 }
 
-/// Whether the volumes are served, and have no session.
+/// Whether the volumes are served, and have neither a session nor an absent host.
 async fn are_unused(dir: &DataDir, names: &[VolumeName]) -> bool {
     let Ok(Ok(status)) = tokio::time::timeout(STATUS_TIMEOUT, detailed_status(dir)).await else { return false };
     let volumes = &status.report.volumes;
-    names.iter().all(|name| volumes.iter().any(|volume| volume.name == name.as_str() && volume.sessions == Some(0)))
+    names.iter().all(|name| {
+        let mut hosts = status.hosts.get(name.as_str()).into_iter().flatten();
+        volumes.iter().any(|volume| volume.name == name.as_str() && volume.sessions == Some(0))
+            && hosts.all(|host| host.state != HostState::Absent)
+    })
 }
 
 fn stream(repository_tag: &str) -> String {
@@ -130,7 +136,10 @@ async fn upload(
     log.set("uploading a checkpoint");
     let print = |report: &Report| match &report.problem {
         Some(problem) if problem.cause == Cause::Ambiguous => {
-            let unship = command(dir, &format!("backup unship {}", names(&volumes)[0]));
+            let unship = command(
+                dir,
+                &format!("backup unship {}", Vec::from_iter(volumes.iter().map(|it| it.name.as_str())).join(" ")),
+            );
             log.set(&format!("{} (`{unship}` deletes them)", problem.message));
         }
         Some(problem) => log.set(&problem.message),

@@ -1,6 +1,9 @@
 //! `ballast backup status`: the last reports of the shippers.
 
+use std::path::Path;
+
 use ballast_api::VolumeId;
+use ballast_backup::Settings;
 use ballast_kubectl::text::Table;
 use ballast_local::backups;
 use ballast_local::datadir::DataDir;
@@ -45,7 +48,7 @@ pub(super) fn shipping_to(repository_tag: &str) -> String {
     format!("{SHIPPING}-{repository_tag}")
 }
 
-fn read(path: &std::path::Path) -> Option<Stored> {
+fn read(path: &Path) -> Option<Stored> {
     serde_json::from_slice(&std::fs::read(path).ok()?).ok()
 }
 
@@ -62,6 +65,20 @@ pub(super) fn record(
         stored.report.instant_ms = earlier.and_then(|(_, path)| read(&path)?.report.instant_ms);
     }
     Ok(backups::set_shipped(dir, volume, tag, &serde_json::to_vec(&stored)?)?)
+}
+
+/// Whether any volume has been shipped to this directory. The reports do not tell the buckets of different S3 servers apart.
+pub(super) async fn was_shipped_to(dir: &DataDir, settings: &Settings) -> anyhow::Result<bool> {
+    let Some(directory) = settings.location.path() else { return Ok(false) };
+    let real = directory.canonicalize().ok();
+    let is_here = |path: &Path| path == directory || Some(path) == real.as_deref();
+    for volume in placements(dir, None).await? {
+        let mut reports = backups::shipped(dir, volume.id)?.into_iter().filter_map(|(_, path)| read(&path));
+        if reports.any(|stored| is_here(Path::new(&stored.repository))) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 pub(super) async fn run(args: ReadArgs) -> anyhow::Result<()> {

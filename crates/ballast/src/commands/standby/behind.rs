@@ -1,4 +1,4 @@
-//! Compares a standby whose follower has stopped with the repository that it followed.
+//! Compares a standby with the repository that it followed.
 
 use std::time::Duration;
 

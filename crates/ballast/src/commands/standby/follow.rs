@@ -35,7 +35,8 @@ pub(super) async fn run(args: FollowArgs) -> anyhow::Result<()> {
         refuse_promoted(std::slice::from_ref(volume), &volume.name)?;
     }
     let _locks = lock(&dir, &names, FOLLOWING, "is already being followed; stop that command first").await?;
-    let new = sources::missing(&args, &settings, &existing).await?;
+    let new =
+        sources::missing(&args, &settings, &existing, &Vec::from_iter(seeds.iter().map(|(_, seed)| seed.id()))).await?;
     if args.to.is_some() {
         // A rewind is expected to end, so it does not wait for a repository that is missing from the start.
         Repository::open(&settings).await?;

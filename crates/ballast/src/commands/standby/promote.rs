@@ -51,17 +51,20 @@ pub(super) async fn run(args: PromoteArgs) -> anyhow::Result<()> {
             let volumes = connect(&dir, &group);
             let until_ms = choose(&ballast_standby::status(&volumes).await?, args.rewound, args.newest)?;
             let needs_check = until_ms.is_none() && !args.accept_loss;
-            let is_current = needs_check && is_followed(&dir, &group)? && catch_up(&volumes).await.unwrap_or(false);
+            if needs_check && is_followed(&dir, &group)? {
+                // This only wakes an idle follower. The repository shows whether it has caught up.
+                _ = catch_up(&volumes).await;
+            }
             if args.planned {
                 wait_until_final(&dir, &group).await?;
+            } else if needs_check {
+                wait_until_current(&dir, &group, output).await?;
             }
-            let status = ballast_standby::status(&volumes).await?;
-            if needs_check && !is_current && !args.planned {
-                check_current(&dir, &group, &status, output).await?;
-            }
-            if status.lost_blocks > 0 {
-                let blocks = status.lost_blocks;
-                output.message(&format!("{blocks} block(s) are unreadable; `ballast backup repair` may restore them"));
+            let blocks = ballast_standby::status(&volumes).await?.lost_blocks;
+            if blocks > 0 {
+                output.message(&format!(
+                    "{blocks} block(s) are unreadable; to get them, restore a backup or create a new standby"
+                ));
             }
             promote(&dir, &group, until_ms).await?
         }
@@ -90,9 +93,10 @@ async fn wait_until_final(dir: &DataDir, group: &[Placement]) -> anyhow::Result<
         let advice = match status.problem {
             _ if !is_followed(dir, group)? => String::from("no follower runs"),
             Some(problem) if problem.cause != Cause::TooSmall => problem.message,
-            _ if Instant::now() >= deadline => {
-                String::from("disconnect all hosts at the source, stop its `backup ship`, and let the standby catch up")
-            }
+            _ if Instant::now() >= deadline => String::from(
+                "log out all hosts at the source, also absent ones, stop its `backup ship`, and let the standby catch up; if a backup \
+                     was created since that stop, start and stop `backup ship` again",
+            ),
             _ => {
                 tokio::time::sleep(FINAL_PAUSE).await;
                 continue;
@@ -102,20 +106,48 @@ async fn wait_until_final(dir: &DataDir, group: &[Placement]) -> anyhow::Result<
     }
 }
 
-/// A promoted volume can never catch up, so newer data in the repository needs a decision.
-async fn check_current(dir: &DataDir, group: &[Placement], status: &Status, output: Format) -> anyhow::Result<()> {
-    let follower = if is_followed(dir, group)? { "the follower has not caught up" } else { "no follower runs" };
-    match behind::newer_ms(dir, group).await {
-        Ok(Some(newer_ms)) => bail!(
-            "{follower}, and the repository has a state of {}, while the standby is at {}; follow until it has \
-             caught up, or add --accept-loss",
-            rfc3339(newer_ms),
-            rfc3339(status.newest_ms.unwrap_or_default())
-        ),
-        Ok(None) => {}
-        Err(error) => output.message(&format!("{follower}, and the repository may have newer data: {error}")),
+/// A promoted volume can never catch up, so newer data in the repository needs a decision. A source that still uploads
+/// is always ahead, so it is enough that a running follower reaches what the repository had at first.
+async fn wait_until_current(dir: &DataDir, group: &[Placement], output: Format) -> anyhow::Result<()> {
+    let own_ms =
+        async || anyhow::Ok(ballast_standby::status(&connect(dir, group)).await?.newest_ms.unwrap_or_default());
+    let (deadline, start_ms, mut wanted_ms) = (Instant::now() + FINAL_TIMEOUT, own_ms().await?, None);
+    let has_cause = |error: &anyhow::Error, cause| error.downcast_ref::<Error>().is_some_and(|it| it.cause() == cause);
+    loop {
+        let is_followed = is_followed(dir, group)?;
+        let follower = if is_followed { "the follower has not caught up" } else { "no follower runs" };
+        // The repository is read second, because damage shows only once the follower has reached it.
+        let (reached_ms, found) = (own_ms().await?, behind::newer_ms(dir, group).await);
+        let is_in_doubt =
+            found.as_ref().is_err_and(|error| has_cause(error, Cause::Damaged) || has_cause(error, Cause::Clock));
+        let newer = match found {
+            Ok(None) => return Ok(()),
+            Ok(Some(newer_ms)) => format!("has a state of {}", rfc3339(*wanted_ms.get_or_insert(newer_ms))),
+            Err(error) if has_cause(&error, Cause::Damaged) => {
+                format!("may have a newer state that is damaged ({error})")
+            }
+            Err(error) if has_cause(&error, Cause::Clock) => {
+                format!("may have a newer state whose date is wrong ({error})")
+            }
+            Err(error) if wanted_ms.is_some() => format!("had a newer state before it failed ({error})"),
+            Err(error) => {
+                output.message(&format!("the repository may have newer data: {error}"));
+                return Ok(());
+            }
+        };
+        // A newer state has an earlier date if the source's clock went back. The standby's date must then go back too.
+        let has_moved = |wanted_ms| if wanted_ms > start_ms { reached_ms > start_ms } else { reached_ms < start_ms };
+        if !is_in_doubt && wanted_ms.is_some_and(|wanted_ms| has_moved(wanted_ms) && reached_ms >= wanted_ms) {
+            return Ok(());
+        }
+        ensure!(
+            is_followed && Instant::now() < deadline,
+            "{follower}, and the repository {newer}, while the standby is at {}; follow until it has caught up, or add \
+             --accept-loss",
+            rfc3339(reached_ms)
+        );
+        tokio::time::sleep(FINAL_PAUSE).await;
     }
-    Ok(())
 }
 
 /// The limit to promote with. A refusal here leaves the follower running.

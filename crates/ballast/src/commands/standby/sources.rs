@@ -42,6 +42,7 @@ pub(super) async fn missing(
     args: &FollowArgs,
     settings: &Settings,
     existing: &[Placement],
+    seeds: &[VolumeId],
 ) -> anyhow::Result<Vec<NewStandby>> {
     let origins = args.volumes.iter().map(|member| requested(member, existing));
     let mut origins = origins.collect::<anyhow::Result<Vec<Origin>>>()?;
@@ -64,6 +65,11 @@ pub(super) async fn missing(
     for (member, backup) in args.volumes.iter().zip(backups) {
         if existing.iter().all(|volume| volume.name != member.name) {
             let source = backup.snapshot.clone();
+            ensure!(
+                seeds.iter().all(|seed| seed.to_string() != source.volume_id),
+                "the backups of {} in this repository are those of the seed itself; to fail back, name the other site's repository",
+                source.volume_name.escape_debug()
+            );
             if let Some(earlier) = args.to.and_then(|to| earlier_volume(&catalog, &source, to.saturating_mul(1000))) {
                 bail!(
                     "at that time, {} was another volume than it is now; add --source-id {earlier} to rewind that one",

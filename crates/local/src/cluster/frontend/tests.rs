@@ -86,6 +86,6 @@ async fn a_restore_takes_a_protocol_and_a_revert_keeps_it() {
     session.cluster.finish_restore(id).await.unwrap();
     assert_eq!(open(&fixture), [Frontend::Nvme]);
     session.cluster.begin_revert(&name(), "before".to_owned(), String::new(), None).await.unwrap();
-    session.cluster.finish_revert(id).await.unwrap();
+    session.cluster.finish_revert(id, false).await.unwrap();
     assert_eq!(open(&fixture), [Frontend::Nvme]);
 }

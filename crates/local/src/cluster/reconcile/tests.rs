@@ -56,6 +56,30 @@ fn the_plan_is_empty_when_table_and_pools_agree() {
 }
 
 #[test]
+fn a_deleted_volume_that_was_adopted_first_gives_its_name_back() {
+    let (remnant, live) = (&[replica(1, "v", true)], &[replica(2, "v", true)]);
+    let mut known = Table::default();
+    let mut names_after = |replicas: &[&[FoundReplica]]| {
+        let plan = reconcile(&known, &scans(replicas));
+        known.adopted.extend(plan.changed.iter().map(|volume| volume.id));
+        known.volumes.extend(plan.changed.into_iter().map(|volume| (volume.id, volume)));
+        Vec::from_iter(known.volumes.values().map(|volume| volume.name.to_string()))
+    };
+    assert_eq!(names_after(&[remnant]), ["v"]);
+    assert_eq!(names_after(&[remnant, live]), ["v", "v-02020202"], "either may be the deleted one");
+    for _ in 0..2 {
+        assert_eq!(names_after(&[remnant, live, live]), ["v-01010101", "v"]);
+    }
+}
+
+#[test]
+fn a_deleted_volume_in_restored_pools_does_not_take_a_recorded_name() {
+    let (deleted, live) = (&[replica(1, "v", true)], &[replica(2, "v", true)]);
+    let plan = reconcile(&table(&[volume(2, "v", Phase::Ready)]), &scans(&[deleted, deleted, live]));
+    assert_eq!(Vec::from_iter(plan.changed.iter().map(|it| (it.id, it.name.as_str()))), [(id(1), "v-01010101")]);
+}
+
+#[test]
 fn a_lost_registry_is_rebuilt_from_the_pools() {
     let demo = &[replica(1, "demo", true)];
     let plan = reconcile(&Table::default(), &scans(&[demo, demo, demo]));
@@ -127,9 +151,9 @@ fn nothing_is_deleted_without_a_tombstone() {
 }
 
 #[test]
-fn a_volume_that_no_pool_has_is_removed_from_the_registry() {
+fn a_volume_that_no_pool_has_keeps_its_name() {
     let known = table(&[volume(1, "demo", Phase::Ready)]);
-    assert_eq!(reconcile(&known, &scans(&[&[], &[], &[]])).removed, [id(1)]);
+    assert_eq!(reconcile(&known, &scans(&[&[], &[], &[]])), Plan::default());
     assert_eq!(reconcile(&known, &scans(&[&[], &[]])), Plan::default());
 }
 

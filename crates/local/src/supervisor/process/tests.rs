@@ -45,6 +45,15 @@ async fn a_killed_child_is_restarted() {
     assert!(!alive(second.pid.unwrap()));
 }
 
+#[tokio::test(start_paused = true)]
+async fn only_a_target_that_listens_without_responding_hangs() {
+    let (_temp, dir) = temp();
+    let hangs = async || tokio::time::timeout(Duration::from_secs(100), hangs("target", &dir)).await.is_ok();
+    assert!(!hangs().await);
+    let _frozen = std::os::unix::net::UnixListener::bind(dir.socket("target")).unwrap();
+    assert!(hangs().await);
+}
+
 #[tokio::test]
 async fn a_crashing_child_is_restarted_until_it_is_stopped() {
     let (_temp, dir) = temp();
