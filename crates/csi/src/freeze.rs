@@ -11,6 +11,7 @@
 use std::time::Duration;
 
 use ballast_api::k8s::records::Record;
+use data_encoding::HEXLOWER;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
@@ -25,7 +26,7 @@ pub(crate) const NODE_LABEL: &str = "openebs.io/freeze-node";
 
 /// A node's name can be too long for a label.
 pub(crate) fn node_label(node: &str) -> String {
-    format!("{:.32x}", Sha256::digest(node))
+    HEXLOWER.encode(&Sha256::digest(node)[..16])
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -5,8 +5,9 @@ use kube::ResourceExt as _;
 use serde::{Deserialize, Serialize};
 
 use super::CStorVolume;
+use super::records::{SNAPSHOTS_ONLY, is_set};
 
-/// Annotation on a CStorVolume, beside [`SNAPSHOTS_ONLY`](super::records::SNAPSHOTS_ONLY): its [`Kept`] as JSON.
+/// Annotation on a CStorVolume, beside [`SNAPSHOTS_ONLY`]: its [`Kept`] as JSON.
 pub const KEPT: &str = "openebs.io/kept";
 /// Annotation on a kept CStorVolume that is being bound again: `NAMESPACE/PVC`. It then neither expires nor yields.
 pub const UNDELETING: &str = "openebs.io/undeleting";
@@ -40,4 +41,11 @@ impl Kept {
     pub fn expires_s(&self) -> u64 {
         self.deleted_s.saturating_add(self.keep_s)
     }
+}
+
+/// Whether the volume is not deleted, or can be undeleted.
+#[doc(hidden)]
+pub fn is_live_or_kept(volume: &CStorVolume) -> bool {
+    volume.metadata.deletion_timestamp.is_none()
+        && (!is_set(volume, SNAPSHOTS_ONLY) || volume.annotations().contains_key(KEPT))
 }

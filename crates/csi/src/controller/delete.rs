@@ -83,7 +83,8 @@ pub(super) async fn snapshot(cluster: &Cluster, handle: &str) -> Result<(), Stat
     if snapshots::find(cluster, source, name).await?.is_some_and(|record| record.group.is_some()) {
         return Err(Status::invalid_argument(format!("snapshot {handle} can only be deleted with its group")));
     }
-    if are_snapshots_lost(cluster).await? {
+    // A second VolumeSnapshotContent can have the same handle, to use the snapshot in another namespace.
+    if are_snapshots_lost(cluster).await? || unrecorded::wanted(cluster, source).await?.contains(name) {
         return Ok(());
     }
     remove_and_collect(cluster, source, name).await

@@ -9,6 +9,7 @@ use ballast_api::k8s::labels::{REVERT_WRITING, REVERTING};
 use ballast_api::k8s::records::{Record, SNAPSHOTS_ONLY, is_set};
 use ballast_api::k8s::{CStorVolume, quantity};
 use ballast_api::{Cause, SnapshotId, VolumeId};
+use data_encoding::HEXLOWER;
 use kube::ResourceExt as _;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
@@ -164,7 +165,7 @@ pub(super) fn volume_handle(name: &str) -> String {
     if name.len() <= 56 && is_object_name(name) && name.starts_with(char::is_alphabetic) && !name.contains('.') {
         return name.to_owned();
     }
-    format!("csi-{:.32x}", Sha256::digest(name))
+    format!("csi-{}", HEXLOWER.encode(&Sha256::digest(name)[..16]))
 }
 
 /// Splits `<volume>@<snapshot>`. Temporary snapshots have no handle.

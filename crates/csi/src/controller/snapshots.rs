@@ -7,6 +7,7 @@ use ballast_api::control::{SnapshotAtRequest, SnapshotRequest};
 use ballast_api::k8s::CStorVolume;
 use ballast_api::k8s::labels::REVERT_WRITING;
 use ballast_api::k8s::records::{Origin, Record};
+use ballast_api::k8s::undelete::is_live_or_kept;
 use ballast_api::{BLOCK_SIZE, SnapshotId};
 use kube::ResourceExt as _;
 use tonic::{Code, Status};
@@ -212,7 +213,7 @@ pub(super) async fn check_unused(cluster: &Cluster, source: &str, name: &str, id
 }
 
 fn check_no_revert_needs(volume: &CStorVolume, name: &str, id: SnapshotId) -> Result<(), Status> {
-    let needed = volume.annotations().get(REVERT_WRITING).filter(|_| is_live(volume));
+    let needed = volume.annotations().get(REVERT_WRITING).filter(|_| is_live_or_kept(volume));
     if needed.is_some_and(|ids| ids.split(',').any(|other| other.trim().parse().ok() == Some(id))) {
         let volume = volume.name_any();
         return Err(Status::failed_precondition(format!("a VolumeRevert of {volume} still needs snapshot {name:?}")));

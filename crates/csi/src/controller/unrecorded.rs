@@ -16,8 +16,8 @@ use super::snapshots;
 
 const PAGE: u32 = 500;
 
-/// The names of the volume's snapshots that have a VolumeSnapshotContent.
-async fn wanted(cluster: &Cluster, volume: &str) -> Result<BTreeSet<String>, Status> {
+/// The names of the volume's snapshots that have a VolumeSnapshotContent which is not being deleted.
+pub(super) async fn wanted(cluster: &Cluster, volume: &str) -> Result<BTreeSet<String>, Status> {
     let kind = ApiResource::from_gvk(&GroupVersionKind::gvk("snapshot.storage.k8s.io", "v1", "VolumeSnapshotContent"));
     let contents: Api<DynamicObject> = Api::all_with(cluster.client.clone(), &kind);
     let (mut params, mut names) = (ListParams::default().limit(PAGE), BTreeSet::new());

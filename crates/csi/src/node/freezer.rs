@@ -69,7 +69,7 @@ impl Freezer {
                     }
                     Err(error) => warn!(%error, "cannot watch for requests to freeze file systems"),
                 },
-                else => return std::future::pending().await,
+                else => std::future::pending().await,
             }
         }
     }

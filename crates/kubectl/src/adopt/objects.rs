@@ -1,15 +1,15 @@
 //! Creates the objects of a record. Only the kinds listed here are created, whatever the record holds.
 
 use kube::Api;
-use kube::api::{ApiResource, DynamicObject, GroupVersionKind, PostParams};
+use kube::api::{ApiResource, DynamicObject, GroupVersionKind, Patch, PatchParams, PostParams};
 use serde::Serialize;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::Run;
 use crate::error::Error;
 
 /// Group, version and kind, in the order of creation. Pools precede their claim, which would otherwise make new ones.
-const KINDS: [(&str, &str, &str); 10] = [
+const KINDS: [(&str, &str, &str); 11] = [
     ("openebs.io", "v1alpha1", "CStorPool"),
     ("openebs.io", "v1alpha1", "StoragePoolClaim"),
     ("cstor.openebs.io", "v1", "CStorPoolCluster"),
@@ -18,6 +18,7 @@ const KINDS: [(&str, &str, &str); 10] = [
     ("", "v1", "PersistentVolume"),
     ("snapshot.storage.k8s.io", "v1", "VolumeSnapshotContent"),
     ("snapshot.storage.k8s.io", "v1", "VolumeSnapshot"),
+    ("openebs.io", "v1alpha1", "VolumeHistory"),
     ("openebs.io", "v1alpha1", "CStorVolume"),
     ("openebs.io", "v1alpha1", "VolumeStandby"),
 ];
@@ -57,6 +58,14 @@ impl Run<'_> {
             Err(Error::Request { code: Some(404), .. }) => Ok(None),
             found => Ok(Some(serde_json::to_value(found?)?)),
         }
+    }
+
+    /// Makes a VolumeHistory hold this volume. The operator would look for the volume of its PVC, which does not exist yet.
+    pub(super) async fn attach_freeze(&self, hold: &Value, volume: &str) -> Result<(), Error> {
+        let Some(api) = self.api_for(hold).filter(|_| !self.args.dry_run) else { return Ok(()) };
+        let status = json!({"status": {"phase": "Ready", "message": "", "volume": volume, "frozen": true}});
+        let patch = async || api.patch_status(name(hold), &PatchParams::default(), &Patch::Merge(&status)).await;
+        self.cluster.call(&format!("update VolumeHistory {}", name(hold)), patch).await.map(drop)
     }
 
     /// Creates the object, unless one of its name exists or this is a dry run.

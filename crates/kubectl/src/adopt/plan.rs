@@ -73,8 +73,16 @@ pub(super) fn objects(orphan: &Orphan, found: &Found, facts: &Facts) -> Result<V
         // It was deleted by accident: only a PVC or a PersistentVolume can have kept it.
         volume.annotations_mut().remove(SNAPSHOTS_ONLY);
     }
-    let mut all = Vec::from_iter(orphan.all("VolumeStandby").cloned());
-    all.extend(orphan.all("VolumeSnapshotContent").chain(orphan.all("VolumeSnapshot")).cloned());
+    let mut all = Vec::from_iter(orphan.all("VolumeStandby").chain(orphan.all("VolumeHistory")).cloned());
+    // A snapshot is described once, so its policy may have been changed since.
+    let retained = |content: &Value| {
+        let mut content = content.clone();
+        if let Some(spec) = content.get_mut("spec").and_then(Value::as_object_mut) {
+            spec.insert(String::from("deletionPolicy"), json!("Retain"));
+        }
+        content
+    };
+    all.extend(orphan.all("VolumeSnapshotContent").map(retained).chain(orphan.all("VolumeSnapshot").cloned()));
     if facts.persistent.is_none() && !is_set(&volume, SNAPSHOTS_ONLY) {
         all.extend(binding(orphan, found, facts)?);
     }

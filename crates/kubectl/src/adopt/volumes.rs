@@ -18,6 +18,17 @@ use crate::mover::cluster::{POLL, unless, volume_name};
 /// How often to look whether the operator has found the volumes' replicas.
 const POLLS: u32 = 120;
 
+/// Each volume that claims the name of another one's PVC, with that other volume.
+fn rivals<'a>(objects: &[(&'a str, Value)]) -> Vec<(&'a str, &'a str)> {
+    let claims = Vec::from_iter(objects.iter().filter(|(_, object)| object["kind"] == "PersistentVolumeClaim"));
+    let rival = |(volume, claim): &&(&'a str, Value)| {
+        let has_name =
+            |other: &Value| ["namespace", "name"].iter().all(|key| other["metadata"][key] == claim["metadata"][key]);
+        claims.iter().find(|(rival, other)| rival != volume && has_name(other)).map(|(rival, _)| (*volume, *rival))
+    };
+    claims.iter().filter_map(rival).collect()
+}
+
 impl Run<'_> {
     /// The orphaned volumes that the command is about.
     async fn orphans(&self) -> Result<Vec<(Found, Orphan)>, Error> {
@@ -44,7 +55,7 @@ impl Run<'_> {
         let mut objects: Vec<(&str, Value)> = Vec::new();
         for (found, orphan) in &orphans {
             let planned = match orphans.iter().filter(|(other, _)| other.name == found.name).count() {
-                1 => self.plan(found, orphan, (&persistent, &attachments), &objects).await,
+                1 => self.plan(found, orphan, (&persistent, &attachments)).await,
                 _ => Err(Error::Recovery(ambiguity(&found.name, &orphans))),
             };
             match planned {
@@ -54,6 +65,13 @@ impl Run<'_> {
                 }
                 Err(error) => return Err(error),
             }
+        }
+        for (volume, rival) in rivals(&objects) {
+            self.problems.push(format!(
+                "Volume {volume} is not adopted: volume {rival} had a PVC of the same name. Adopt the current one by its \
+                 name, and the other with --as."
+            ));
+            objects.retain(|(own, _)| *own != volume);
         }
         // A standby would create the PVCs that its group still lacks.
         objects.sort_by_key(|(_, object)| rank(object));
@@ -65,7 +83,11 @@ impl Run<'_> {
             if object["kind"] == "PersistentVolume" {
                 self.bind(object).await?;
             }
-            if let Err(error) = self.create(object).await {
+            let mut created = self.create(object).await;
+            if created.is_ok() && object["kind"] == "VolumeHistory" {
+                created = self.attach_freeze(object, volume).await;
+            }
+            if let Err(error) = created {
                 self.problems.push(format!("Volume {volume} is incomplete: {error}."));
                 failed.push(*volume);
             }
@@ -76,13 +98,11 @@ impl Run<'_> {
         self.await_volumes(objects.iter().map(|(volume, _)| *volume).collect()).await
     }
 
-    /// `planned` are the objects of the volumes so far.
     async fn plan(
         &self,
         found: &Found,
         orphan: &Orphan,
         (persistent, attachments): (&[PersistentVolume], &[VolumeAttachment]),
-        planned: &[(&str, Value)],
     ) -> Result<Vec<Value>, Error> {
         match self.cluster.get(&self.cluster.within::<CStorVolume>(&self.namespace), &found.name).await? {
             Some(object) if object.metadata.deletion_timestamp.is_some() => {
@@ -116,12 +136,7 @@ impl Run<'_> {
         let mut objects =
             plan::objects(orphan, found, &facts).map_err(|missing| Error::Recovery(missing.to_string()))?;
         for claim in objects.iter().filter(|object| object["kind"] == "PersistentVolumeClaim") {
-            let is_namesake = |other: &&Value| {
-                other["kind"] == claim["kind"]
-                    && ["namespace", "name"].iter().all(|key| other["metadata"][key] == claim["metadata"][key])
-            };
-            let holder =
-                self.existing(claim).await?.or(planned.iter().map(|(_, other)| other).find(is_namesake).cloned());
+            let holder = self.existing(claim).await?;
             if holder.is_some_and(|holder| holder["spec"]["volumeName"] != claim["spec"]["volumeName"]) {
                 let why =
                     format!("another PVC has the name {}; delete that one, or choose a name with --as", name(claim));
@@ -223,4 +238,16 @@ impl Run<'_> {
 fn ambiguity(name: &str, all: &[(Found, Orphan)]) -> String {
     let ids = all.iter().filter(|(found, _)| found.name == name).map(|(found, _)| found.id.to_string());
     format!("several orphans are named {name}; choose one by its id: {}", Vec::from_iter(ids).join(", "))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn neither_of_two_volumes_gets_a_name_that_both_had() {
+        let claim = |namespace: &str| json!({"kind": "PersistentVolumeClaim", "metadata": {"namespace": namespace, "name": "data"}});
+        let objects = [("old", claim("shop")), ("other", claim("test")), ("new", claim("shop"))];
+        assert_eq!(rivals(&objects), [("old", "new"), ("new", "old")]);
+    }
 }

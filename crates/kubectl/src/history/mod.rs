@@ -86,7 +86,7 @@ impl<'a> History<'a> {
     /// Freezes the history, and only then removes what earlier commands of the same purpose have left.
     async fn hold(&self, purpose: Purpose) -> Result<VolumeHistory, Error> {
         // Listed first, so that two concurrent commands cannot remove each other's hold.
-        let mut earlier = self.requests.holds(Some(purpose)).await?;
+        let mut earlier = self.requests.holds(purpose).await?;
         let hold = self.requests.freeze(purpose).await?;
         // An earlier PVC of this name may have had another volume, which the new hold does not freeze.
         earlier.retain(|old| old.frozen_volume().is_none_or(|volume| hold.frozen_volume() == Some(volume)));
@@ -106,7 +106,7 @@ impl<'a> History<'a> {
 
     async fn release(&self) -> Result<Output, Error> {
         let claim = self.requests.claim;
-        self.remove(&self.requests.holds(None).await?).await?;
+        self.remove(&self.requests.holds_of_volume().await?).await?;
         if self.requests.read().await?.status.frozen {
             return Err(Error::History(self.flags.apply(&format!(
                 "another VolumeHistory still freezes the volume of PVC {claim}; see `kubectl get volumehistories -A`"

@@ -93,9 +93,23 @@ impl Requests<'_> {
         }
     }
 
-    pub(super) async fn holds(&self, purpose: Option<Purpose>) -> Result<Vec<VolumeHistory>, Error> {
-        let is_wanted = |one: &VolumeHistory| {
-            one.spec.freeze && one.spec.claim_name == self.claim && purpose.is_none_or(|purpose| purpose.is_of(one))
+    pub(super) async fn holds(&self, purpose: Purpose) -> Result<Vec<VolumeHistory>, Error> {
+        let is_wanted =
+            |one: &VolumeHistory| one.spec.freeze && one.spec.claim_name == self.claim && purpose.is_of(one);
+        self.cluster.list(&self.api(), "", is_wanted).await.map_err(explain)
+    }
+
+    /// The holds on the PVC's volume, whichever name it had then, and not those on an earlier volume of its name.
+    pub(super) async fn holds_of_volume(&self) -> Result<Vec<VolumeHistory>, Error> {
+        let response = self.ask(None).await?;
+        self.delete(&response).await?;
+        let volume = response.status.as_ref().map(|status| &*status.volume).filter(|volume| !volume.is_empty());
+        let Some(volume) = volume else {
+            return Err(Error::History(format!("cannot find the volume of PVC {}: {}", self.claim, why(&response))));
+        };
+        let is_wanted = |one: &VolumeHistory| match one.frozen_volume() {
+            Some(frozen) => frozen == volume,
+            None => one.spec.freeze && one.spec.claim_name == self.claim,
         };
         self.cluster.list(&self.api(), "", is_wanted).await.map_err(explain)
     }

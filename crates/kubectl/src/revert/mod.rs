@@ -196,9 +196,16 @@ impl Run<'_> {
             .await?
             .items;
         all.retain(|revert| revert.spec.claim_name == *claim);
-        let stopped: Vec<String> = workloads.iter().filter_map(Workload::waits_for).collect();
+        let mut stopped: Vec<String> = workloads.iter().filter_map(Workload::waits_for).collect();
+        if workloads.iter().any(Workload::was_restarted) {
+            stopped.clear();
+        }
+        let is_last = |revert: &VolumeRevert| {
+            all.iter()
+                .all(|other| other.uid() == revert.uid() || other.creation_timestamp() < revert.creation_timestamp())
+        };
         let is_interrupted = |revert: &&VolumeRevert| {
-            let awaits_restart = revert.phase() == COMPLETED && stopped.contains(&revert.name_any());
+            let awaits_restart = revert.phase() == COMPLETED && stopped.contains(&revert.name_any()) && is_last(revert);
             (!revert.is_finished() || awaits_restart)
                 && revert.annotations().get(REQUEST) == wanted.annotations().get(REQUEST)
                 && revert.spec.keep_before == wanted.spec.keep_before

@@ -16,6 +16,8 @@ struct Stopped {
     replicas: u64,
     /// The name of the VolumeRevert.
     revert: String,
+    /// The highest generation that the workload has if nobody changes it after the stop. Release 0.2.0 omits it.
+    generation: Option<i64>,
 }
 
 /// A Deployment or StatefulSet. Its writes fail with a conflict if it has changed since it was read.
@@ -67,9 +69,16 @@ impl Workload {
         serde_json::from_str(self.object.annotations().get(STOPPED)?).ok()
     }
 
-    /// The revert that stopped it, unless someone has restarted it since.
+    /// The revert that stopped it, unless it may have run since.
     pub(super) fn waits_for(&self) -> Option<String> {
-        self.stopped().filter(|_| self.replicas() == 0).map(|stopped| stopped.revert)
+        let is_unchanged =
+            |stopped: &Stopped| stopped.generation.is_none() || self.object.metadata.generation <= stopped.generation;
+        self.stopped().filter(|stopped| self.replicas() == 0 && is_unchanged(stopped)).map(|stopped| stopped.revert)
+    }
+
+    /// Whether someone else has started it after a revert had stopped it.
+    pub(super) fn was_restarted(&self) -> bool {
+        self.stopped().is_some() && self.waits_for().is_none()
     }
 
     /// Whether scaling it down makes Kubernetes delete its PVCs.
@@ -81,7 +90,8 @@ impl Workload {
     pub(super) async fn stop(&self, revert: &str) -> kube::Result<Option<u64>> {
         let running = Some(self.replicas()).filter(|replicas| *replicas > 0);
         if let Some(replicas) = running.or(self.stopped().map(|stopped| stopped.replicas)) {
-            self.write(0, Some(json!(Stopped { replicas, revert: revert.to_owned() }).to_string())).await?;
+            let generation = self.object.metadata.generation.map(|generation| generation + 1);
+            self.write(0, Some(json!(Stopped { replicas, revert: revert.to_owned(), generation }).to_string())).await?;
         }
         Ok(running)
     }

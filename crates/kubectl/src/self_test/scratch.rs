@@ -1,7 +1,7 @@
 //! The namespace of a self-test, and the objects in it.
 //!
 //! A namespace of its own keeps the scratch volume out of other volumes' schedules, groups and quotas. It also owns
-//! the two classes, so deleting it removes everything, even after the command was killed.
+//! the two classes, so deleting it removes everything but a volume that was never bound, even after the command was killed.
 
 use std::time::{Duration, SystemTime};
 
@@ -10,7 +10,7 @@ use ballast_api::k8s::labels::PVC_NAMESPACE;
 use ballast_kubeutil::decode::from_value;
 use ballast_overview::kubernetes::DRIVER;
 use k8s_openapi::NamespaceResourceScope;
-use k8s_openapi::api::core::v1::{Namespace, PersistentVolumeClaim, Pod, Secret, ServiceAccount};
+use k8s_openapi::api::core::v1::{Namespace, PersistentVolume, PersistentVolumeClaim, Pod, Secret, ServiceAccount};
 use k8s_openapi::api::storage::v1::StorageClass;
 use kube::api::{ApiResource, DynamicObject, GroupVersionKind, PostParams};
 use kube::{Api, Resource as _, ResourceExt as _};
@@ -133,8 +133,9 @@ impl Scratch {
         if claim.status.as_ref().is_some_and(|status| status.phase.as_deref() == Some("Bound")) {
             return Ok(Ok(()));
         }
-        let why =
-            warning(&self.cluster, &claim).await.unwrap_or_else(|| String::from("is the CSI controller running?"));
+        let why = warning(&self.cluster, &claim)
+            .await
+            .unwrap_or_else(|| String::from("do enough pools take replicas, and does the CSI controller run?"));
         Ok(Err(format!("PVC {name} is not bound: {why}")))
     }
 
@@ -177,16 +178,20 @@ impl Scratch {
             cluster.delete(&namespaces, &namespace).await?;
         }
         self.wait(async || {
-            let volume = cluster.list(&volumes, &format!("{PVC_NAMESPACE}={name}"), |_| true).await?.pop();
-            Ok(if let Some(volume) = volume {
-                Err(format!("CStorVolume {} still exists", volume.name_any()))
-            } else if cluster.get(&namespaces, name).await?.is_some() {
-                Err(String::from("the namespace still exists"))
-            } else if cluster.get(&cluster.all::<StorageClass>(), name).await?.is_some() {
-                Err(format!("StorageClass {name} still exists"))
-            } else {
-                Ok(())
-            })
+            if cluster.get(&namespaces, name).await?.is_some() {
+                return Ok(Err(String::from("the namespace still exists")));
+            }
+            if cluster.get(&cluster.all::<StorageClass>(), name).await?.is_some() {
+                return Ok(Err(format!("StorageClass {name} still exists")));
+            }
+            let left = cluster.list(&volumes, &format!("{PVC_NAMESPACE}={name}"), |_| true).await?;
+            for volume in &left {
+                // Without the class, the provisioner can neither finish nor undo a creation.
+                if cluster.get(&cluster.all::<PersistentVolume>(), &volume.name_any()).await?.is_none() {
+                    cluster.delete(&volumes, volume).await?;
+                }
+            }
+            Ok(left.first().map_or(Ok(()), |volume| Err(format!("CStorVolume {} still exists", volume.name_any()))))
         })
         .await
     }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use ballast_api::k8s::attachments::DRIVER;
 use ballast_api::k8s::internal::orphan;
 use ballast_api::k8s::records::ADOPT;
-use ballast_api::k8s::{BlockDevice, CStorPool, CStorVolume, StoragePoolClaim, labels};
+use ballast_api::k8s::{BlockDevice, CStorPool, CStorVolume, StoragePoolClaim, VolumeHistory, labels};
 use ballast_apisim::{ApiSim, Fault};
 use ballast_kubectl::{Adopt, Options};
 use clap::Parser;
@@ -103,6 +103,18 @@ async fn an_adoption_continues_after_a_kill_at_each_write_and_trusts_nothing_sta
         assert_eq!((json!(volume.annotations()), &*volume.spec.capacity), (annotations, "4096"));
         assert_eq!(sim.snapshot(&["secrets"]).len(), 0);
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_freeze_returns_before_its_volume() {
+    let hold = json!({
+        "apiVersion": "openebs.io/v1alpha1", "kind": "VolumeHistory", "metadata": {"namespace": "shop", "name": "hold"},
+        "spec": {"claimName": "db", "freeze": true},
+    });
+    let sim = orphaned(&[description(), vec![hold]].concat());
+    let output = run(&sim, "").await;
+    assert!(output.contains("VolumeHistory shop/hold CStorVolume"), "{output}");
+    assert_eq!(sim.get::<VolumeHistory>("shop", "hold").unwrap().frozen_volume(), Some("pvc-1"));
 }
 
 #[tokio::test(start_paused = true)]

@@ -152,7 +152,26 @@ async fn a_freeze_succeeds_only_when_confirmed_and_stays_requested() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_freeze_keeps_the_hold_on_an_earlier_volume_of_the_claim() {
+async fn a_release_of_an_unbound_claim_changes_nothing() {
+    let shop = Shop::new(dropped_in_1137).await;
+    shop.run("rewind --freeze").await;
+    let sim = &shop.cluster.sim;
+    let refuse = async {
+        loop {
+            for request in sim.list::<VolumeHistory>().iter().filter(|one| one.status.is_none()) {
+                let fail = |request: &mut VolumeHistory| request.status = from_value(json!({"phase": "Failed"})).ok();
+                sim.edit("shop", &request.name_any(), fail).unwrap();
+            }
+            tokio::time::sleep(std::time::Duration::from_millis(100)).await;
+        }
+    };
+    let result = tokio::select! { result = shop.run_alone("rewind --release") => result, never = refuse => never };
+    assert_has(&result.unwrap_err().to_string(), &["cannot find the volume"]);
+    assert_eq!(shop.counts()[0], 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_freeze_and_a_release_keep_the_hold_on_an_earlier_volume_of_the_claim() {
     let shop = Shop::new(dropped_in_1137).await;
     shop.run("rewind --freeze").await;
     let name = shop.cluster.sim.list::<VolumeHistory>()[0].name_any();
@@ -160,6 +179,8 @@ async fn a_freeze_keeps_the_hold_on_an_earlier_volume_of_the_claim() {
     shop.cluster.sim.edit("shop", &name, retarget).unwrap();
     assert_has(&shop.run("rewind --freeze").await, &["is frozen"]);
     assert_eq!(shop.counts()[0], 2);
+    shop.run("rewind --release").await;
+    assert_eq!(Vec::from_iter(shop.cluster.sim.list::<VolumeHistory>().iter().map(|hold| hold.name_any())), [name]);
 }
 
 #[tokio::test(start_paused = true)]

@@ -109,6 +109,34 @@ async fn a_repeated_command_finishes_the_interrupted_one() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn an_interrupted_command_is_not_continued_after_another_revert() {
+    let shop = Shop::new("Retain");
+    let impatient = format!("{REWIND}|--timeout|10s");
+    tokio::join!(shop.error(&impatient), shop.report(json!({"phase": "WaitingForDetach"})));
+    shop.report(json!({"phase": "Completed"})).await;
+    tokio::join!(shop.run("revert|--snapshot|s"), shop.report(json!({"phase": "Completed"}))).0.unwrap();
+    let operator = async {
+        shop.report(json!({"phase": "WaitingForDetach"})).await;
+        shop.report(json!({"phase": "Completed"})).await;
+    };
+    tokio::join!(shop.run(REWIND), operator).0.unwrap();
+    assert_eq!((shop.replicas(), shop.sim.list::<VolumeRevert>().len()), (json!([3, 2, 2]), 3));
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_interrupted_command_is_not_continued_after_the_application_has_run() {
+    let shop = Shop::new("Retain");
+    let impatient = format!("{REWIND}|--timeout|10s");
+    tokio::join!(shop.error(&impatient), shop.report(json!({"phase": "WaitingForDetach"})));
+    shop.report(json!({"phase": "Completed"})).await;
+    for replicas in [1, 0] {
+        shop.sim.edit("shop", "reader", |reader: &mut Deployment| reader.spec.replicas = Some(replicas)).unwrap();
+    }
+    tokio::join!(shop.run(REWIND), shop.report(json!({"phase": "Completed"}))).0.unwrap();
+    assert_eq!(shop.sim.list::<VolumeRevert>().len(), 2);
+}
+
+#[tokio::test(start_paused = true)]
 async fn the_workloads_stay_stopped_until_a_partly_reverted_volume_is_whole() {
     let shop = Shop::new("Retain");
     let operator = async {

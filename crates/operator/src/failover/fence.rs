@@ -5,6 +5,7 @@ use ballast_api::k8s::attachments::{DRIVER, Fence, Publication, Published};
 use ballast_api::k8s::records::Record as _;
 use ballast_share::handle;
 use ballast_share::records::Clients;
+use data_encoding::HEXLOWER;
 use futures_util::future::try_join_all;
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::api::storage::v1::VolumeAttachment;
@@ -92,7 +93,7 @@ async fn carry_out(node: &str, fence: &Fence, attached: &[Attachment<'_>], conte
     node::forget_mounts(node, &handles, context).await?;
     for volume in &handles {
         // The name that Kubernetes' attach/detach controller gives it.
-        let name = format!("csi-{:x}", Sha256::digest(format!("{volume}{DRIVER}{node}")));
+        let name = format!("csi-{}", HEXLOWER.encode(&Sha256::digest(format!("{volume}{DRIVER}{node}"))));
         api::delete(&Api::<VolumeAttachment>::all(context.client.clone()), &name).await?;
     }
     node::evict_csi_controller(node, context).await

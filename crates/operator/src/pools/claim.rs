@@ -122,7 +122,7 @@ pub(crate) async fn reconcile(claim: Arc<StoragePoolClaim>, context: Arc<Context
     {
         selection.missing.push(problem);
     } else if let Some(pool) = &retire {
-        api::delete(&all, pool).await?;
+        delete_safely(&all, pool).await?;
         let note = format!(
             "pool {pool} has devices that the claim no longer lists; it will be deleted after its \
                  replicas have moved"
@@ -348,8 +348,20 @@ async fn delete(claims: &Api<StoragePoolClaim>, claim: &StoragePoolClaim, contex
             api::merge(&all, &pool.name_any(), &force).await?;
         }
         if pool.metadata.deletion_timestamp.is_none() {
-            api::delete(&all, &pool.name_any()).await?;
+            let name = pool.name_any();
+            if forced { api::delete(&all, &name).await? } else { delete_safely(&all, &name).await? }
         }
     }
     Ok(Action::requeue(Duration::from_secs(1)))
+}
+
+/// Deletes a pool so that its data is moved first. A `force-delete` that someone has left on it was meant for their own
+/// deletion.
+async fn delete_safely(pools: &Api<CStorPool>, name: &str) -> kube::Result<()> {
+    let pool = api::get(pools, name).await?.filter(|pool| pool.metadata.deletion_timestamp.is_none());
+    if pool.is_some_and(|pool| pool.annotations().contains_key(labels::FORCE_DELETE)) {
+        let unforced = serde_json::json!({ "metadata": { "annotations": { labels::FORCE_DELETE: null } } });
+        api::merge(pools, name, &unforced).await?;
+    }
+    api::delete(pools, name).await
 }

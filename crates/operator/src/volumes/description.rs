@@ -11,7 +11,7 @@ use ballast_api::k8s::internal::orphan::{Orphan, portable};
 use ballast_api::k8s::records::{SALVAGE_CONFIRM, SALVAGE_FROM, SALVAGE_REPORTED};
 use ballast_api::k8s::standby::STANDBY;
 use ballast_api::k8s::{CStorVolume, VolumeStandby};
-use ballast_api::rewind::STATUS_ANNOTATION;
+use ballast_api::rewind::{STATUS_ANNOTATION, Window};
 use ballast_kubeutil::internal::reclaim::BOUND_TO;
 use futures_util::{StreamExt as _, future, stream};
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
@@ -98,10 +98,18 @@ fn digest(volume: &CStorVolume, context: &Context) -> u64 {
         .filter(|(key, _)| !TRANSIENT.contains(&key.as_str()))
         .for_each(|one| one.hash(&mut hasher));
     context.persistent_volumes_for(&name).iter().for_each(|one| one.metadata.resource_version.hash(&mut hasher));
+    freeze(volume, context).is_some().hash(&mut hasher);
     let mut holders = context.replicas_of(&name);
     holders.sort_by_key(|replica| replica.summary.id);
     holders.iter().for_each(|replica| (replica.summary.id, replica.summary.is_healthy).hash(&mut hasher));
     hasher.finish()
+}
+
+/// One of the VolumeHistory objects that freeze the volume's history.
+fn freeze(volume: &CStorVolume, context: &Context) -> Option<Value> {
+    let (name, all) = (volume.name_any(), context.histories.state());
+    let own = all.iter().filter(|history| history.frozen_volume() == Some(&*name));
+    own.min_by_key(|history| history.name_any()).map(|history| portable(&**history))
 }
 
 /// What the pools that respond have stored, with their addresses. Pools of older versions are left out.
@@ -175,9 +183,12 @@ pub(super) async fn next(volume: &CStorVolume, old: Orphan, context: &Context) -
         let mut bytes = json!(objects).to_string().len();
         for pair in snapshots(volume, (&namespace, &name), &old, context).await? {
             bytes += json!(pair).to_string().len();
-            objects.extend(Some(pair).filter(|_| bytes <= MAX_BYTES).into_iter().flatten());
+            objects.extend((bytes <= MAX_BYTES).then_some(pair).into_iter().flatten());
         }
     }
+    let window = volume.annotations().get(STATUS_ANNOTATION).and_then(|text| serde_json::from_str::<Window>(text).ok());
+    let lost_freeze = || old.all("VolumeHistory").next().filter(|_| window.is_some_and(|it| it.frozen)).cloned();
+    objects.extend(freeze(volume, context).or_else(lost_freeze));
     Ok(Orphan { volume: None, revision: old.revision + u64::from(objects != old.objects), objects })
 }
 
@@ -225,10 +236,35 @@ async fn snapshots(
         });
         let metadata = json!({ "namespace": namespace, "name": snapshot.name_any(), "labels": snapshot.labels() });
         let source = json!({ "source": { "volumeSnapshotContentName": name } });
+        free_name(&mut pairs, &snapshot.name_any());
         pairs.push([
             json!({ "apiVersion": version, "kind": "VolumeSnapshotContent", "metadata": { "name": name }, "spec": spec }),
             json!({ "apiVersion": version, "kind": "VolumeSnapshot", "metadata": metadata, "spec": source }),
         ]);
     }
     Ok(pairs)
+}
+
+/// A retained snapshot can outlive its VolumeSnapshot. If another one takes that name, it goes by that of its content.
+fn free_name(pairs: &mut [[Value; 2]], name: &str) {
+    for [content, snapshot] in pairs.iter_mut().filter(|[_, snapshot]| snapshot["metadata"]["name"] == name) {
+        snapshot["metadata"]["name"] = content["metadata"]["name"].clone();
+        content["spec"]["volumeSnapshotRef"]["name"] = snapshot["metadata"]["name"].clone();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_retained_snapshot_gives_up_a_name_that_is_used_again() {
+        let pair = |content: &str, name: &str| {
+            let content = json!({"metadata": {"name": content}, "spec": {"volumeSnapshotRef": {"name": name}}});
+            [content, json!({"metadata": {"name": name}})]
+        };
+        let mut pairs = [pair("one", "nightly"), pair("two", "weekly")];
+        free_name(&mut pairs, "nightly");
+        assert_eq!(pairs, [pair("one", "one"), pair("two", "weekly")]);
+    }
 }

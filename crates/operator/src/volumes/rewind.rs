@@ -5,11 +5,12 @@ use ballast_api::internal::describe_wipe;
 use ballast_api::k8s::config::{Config, ConfigError};
 use ballast_api::k8s::records::{SNAPSHOTS_ONLY, is_set};
 use ballast_api::k8s::undelete::KEPT;
-use ballast_api::k8s::{CStorVolume, labels};
+use ballast_api::k8s::{CStorVolume, VolumeHistory, labels};
 use ballast_api::rewind::{SHORTENED, STATUS_ANNOTATION, Window};
 use ballast_planner::view::View;
 use futures_util::FutureExt as _;
 use jiff::Timestamp;
+use kube::api::ListParams;
 use kube::{Api, ResourceExt as _};
 use serde_json::json;
 
@@ -73,9 +74,15 @@ pub(super) async fn apply_freeze(
         return Ok(is_frozen);
     }
     let name = volume.name_any();
-    let holder = context.histories.find(|history| history.frozen_volume() == Some(&*name));
+    let holds = |history: &VolumeHistory| history.frozen_volume() == Some(&*name);
+    let mut is_held = context.histories.find(holds).is_some();
+    // A release deletes history, and the cache lags most after the CRDs were lost and the volume was adopted.
+    if is_frozen && !is_held {
+        let all = Api::<VolumeHistory>::all(context.client.clone()).list(&ListParams::default()).await;
+        is_held = all.map_or(true, |all| all.iter().any(holds));
+    }
     // An undelete brings the frozen history back too.
-    let frozen = holder.is_some() && (!is_set(volume, SNAPSHOTS_ONLY) || volume.annotations().contains_key(KEPT));
+    let frozen = is_held && (!is_set(volume, SNAPSHOTS_ONLY) || volume.annotations().contains_key(KEPT));
     if frozen != is_frozen {
         let mut request = FreezeHistoryRequest::default();
         request.volume = volume_id(volume)?.to_bytes();

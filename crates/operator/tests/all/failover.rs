@@ -11,6 +11,7 @@ use ballast_apisim::Fault;
 use ballast_operator::options::{FailoverOptions, Wanted};
 use ballast_share::login::Secret;
 use ballast_share::records::{Clients, Server};
+use data_encoding::HEXLOWER;
 use k8s_openapi::api::apps::v1::Deployment;
 use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, Pod};
@@ -54,7 +55,8 @@ impl World {
                 |v: &mut CStorVolume| _ = v.annotations_mut().insert("openebs.io/attachments".into(), record.clone());
             sim.edit(NAMESPACE, name, publish).unwrap();
             cluster.data_plane.admit(name, name);
-            let metadata = json!({ "name": format!("csi-{:x}", Sha256::digest(format!("{name}{DRIVER}node4"))) });
+            let metadata =
+                json!({ "name": format!("csi-{}", HEXLOWER.encode(&Sha256::digest(format!("{name}{DRIVER}node4")))) });
             let attachment =
                 json!({ "metadata": metadata, "spec": { "attacher": DRIVER, "nodeName": "node4", "source": {} } });
             sim.insert::<VolumeAttachment>(&from_value(attachment).unwrap()).unwrap();

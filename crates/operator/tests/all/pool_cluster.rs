@@ -193,6 +193,19 @@ async fn a_pool_is_removed_only_when_its_replicas_can_move() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_leftover_force_annotation_does_not_apply_to_a_removal() {
+    let (cluster, operator) = running(&["node1 stripe a1"]).await;
+    add_volume(&cluster, 1).await;
+    let force = |pool: &mut CStorPool| _ = pool.annotations_mut().insert(labels::FORCE_DELETE.into(), "true".into());
+    cluster.sim.edit("", &cluster.pools()[0].name_any(), force).unwrap();
+    apply(&cluster, &["node2 stripe a2"]);
+    reaches(&cluster, &["node2 stripe a2"]).await;
+    cluster.until("the volume has moved", |c| c.phase("pvc-1") == "Healthy").await;
+    assert_eq!((cluster.data_plane.voters("pvc-1").len(), cluster.data_plane.violations()), (1, vec![]));
+    operator.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn bad_edits_are_explained_and_change_no_pool() {
     let (mirror, stripe) = ("node1 mirror a1+b1 c1+d1", "node2 stripe a2+b2");
     let (cluster, operator) = running(&[mirror, stripe]).await;

@@ -106,6 +106,18 @@ async fn history_is_frozen_until_its_last_holder_is_deleted() {
     cluster.sim.clear_faults();
     tokio::time::sleep(Duration::from_secs(400)).await;
     assert!(cluster.sim.get::<VolumeHistory>("shop", "read").is_none() && window(&cluster).is_some());
+    operator.stop().await;
+    let mut volume: CStorVolume = cluster.sim.get(NAMESPACE, "pvc-1").unwrap();
+    cluster.sim.edit(NAMESPACE, "pvc-1", |volume: &mut CStorVolume| volume.finalizers_mut().clear()).unwrap();
+    cluster.sim.delete::<CStorVolume>(NAMESPACE, "pvc-1");
+    let operator = cluster.start();
+    cluster.until("the orphan is published", |c| c.orphans().len() == 1 && c.replicas("pvc-1").is_empty()).await;
+    let orphan = cluster.orphans().remove(0);
+    assert_eq!(Vec::from_iter(orphan.all("VolumeHistory").map(|hold| &hold["metadata"]["name"])), ["b"]);
+    volume = from_value(ballast_api::k8s::internal::orphan::portable(&volume)).unwrap();
+    volume.annotations_mut().insert(ballast_api::k8s::records::ADOPT.to_owned(), orphan.volume.unwrap().id.to_string());
+    cluster.sim.insert(&volume).unwrap();
+    cluster.until("it is adopted", |c| c.phase("pvc-1") == "Healthy" && window(c).is_some()).await;
     cluster.sim.delete::<VolumeHistory>("shop", "b");
     cluster.until("the window is removed", |c| window(c).is_none()).await;
     operator.stop().await;

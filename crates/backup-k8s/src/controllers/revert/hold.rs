@@ -3,7 +3,8 @@
 use std::collections::HashMap;
 
 use ballast_api::k8s::attachments::{Published, REVOKING};
-use ballast_api::k8s::records::{Record as _, SNAPSHOTS_ONLY, is_set};
+use ballast_api::k8s::records::{Record as _, is_set};
+use ballast_api::k8s::undelete::is_live_or_kept;
 use ballast_api::k8s::{CStorVolume, VolumeRevert, labels};
 use k8s_openapi::api::apps::v1::Deployment;
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
@@ -26,14 +27,14 @@ pub(super) async fn apply(context: &Context, volume: &CStorVolume, patch: Value)
     Ok(context.own().patch(&volume.name_any(), &PatchParams::default(), &Patch::Merge(patch)).await?)
 }
 
-/// The held volumes that match a label selector, except those that have been deleted.
+/// The held volumes that match a label selector, except those that have been deleted for good.
 async fn list(context: &Context, selector: &str) -> Result<Vec<CStorVolume>, Error> {
     let mut all = context.own::<CStorVolume>().list(&ListParams::default().labels(selector)).await?.items;
-    all.retain(|volume| volume.metadata.deletion_timestamp.is_none() && !is_set(volume, SNAPSHOTS_ONLY));
+    all.retain(is_live_or_kept);
     Ok(all)
 }
 
-/// The volume that a revert holds. A retained volume must be undone also when its PVC is gone.
+/// The volume that a revert holds. A retained or kept volume must be undone also when its PVC is gone.
 pub(super) async fn find(context: &Context, revert: &VolumeRevert) -> Result<Option<CStorVolume>, Error> {
     let all = list(context, &format!("{HOLDER}={}", revert.uid().unwrap_or_default())).await?;
     Ok(all.into_iter().find(|volume| is_held_by(volume, revert)))

@@ -23,7 +23,8 @@ use crate::model::{claim, created, names, rfc3339};
 const MAX_CLAIMS: usize = MAX_GROUP_MEMBERS;
 /// A smaller advance of the instant is not written. It is a little less than two reconciliations.
 const REFRESH: SignedDuration = SignedDuration::from_secs(50);
-const NOT_FINAL: &str = "its final state is not uploaded yet; if it was written after the request, repeat that";
+const NOT_FINAL: &str =
+    "its final state is not uploaded yet; if a pod has written since the switchover was requested, request it again";
 
 struct Member {
     claim: PersistentVolumeClaim,

@@ -62,7 +62,12 @@ pub(super) async fn runs(context: &Context, schedule: &VolumeSchedule) -> Result
             _ => Outcome::InProgress,
         },
     };
-    Ok(all?.iter().filter(|snapshot| snapshot.metadata.deletion_timestamp.is_none()).map(run).collect())
+    // An adopted or restored snapshot has the schedule's label, but neither its volume nor its date.
+    let is_own = |snapshot: &&DynamicObject| {
+        snapshot.metadata.deletion_timestamp.is_none()
+            && snapshot.data["spec"]["source"]["volumeSnapshotContentName"].is_null()
+    };
+    Ok(all?.iter().filter(is_own).map(run).collect())
 }
 
 pub(super) async fn create(

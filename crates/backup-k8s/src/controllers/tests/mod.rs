@@ -186,6 +186,16 @@ async fn a_snapshot_schedule_waits_for_its_last_run_and_keeps_the_newest() {
     api.patch_status(&second, &PatchParams::default(), &ready).await.unwrap();
     sleep(MINUTE).await;
     assert_eq!(names().await[0], second);
+
+    for name in ["adopted-1", "adopted-2"] {
+        let mut adopted =
+            DynamicObject::new(name, &kind).data(json!({"spec": {"source": {"volumeSnapshotContentName": name}}}));
+        adopted.labels_mut().insert("openebs.io/schedule".into(), "often".into());
+        api.create(&kube::api::PostParams::default(), &adopted).await.unwrap();
+        api.patch_status(name, &PatchParams::default(), &ready).await.unwrap();
+    }
+    sleep(2 * MINUTE).await;
+    assert_eq!(names().await[..2], ["adopted-1", "adopted-2"], "they may be of different volumes");
 }
 
 #[tokio::test(start_paused = true)]

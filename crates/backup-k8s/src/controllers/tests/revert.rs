@@ -205,6 +205,20 @@ async fn an_undo_keeps_a_newer_snapshot_and_needs_no_pvc() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_kept_volume_is_undone_too() {
+    use ballast_api::k8s::{records, undelete};
+    let (world, _tasks) = World::start_with_csi();
+    world.make_a_mistake().await;
+    world.revert_halfway(json!({"snapshotName": "good"})).await;
+    world.sim.delete::<PersistentVolumeClaim>(SHOP, "db");
+    let kept =
+        [(records::SNAPSHOTS_ONLY, "true"), (undelete::KEPT, "{}")].map(|(key, value)| (key.into(), value.into()));
+    world.sim.edit(OWN, "pvc-db", |volume: &mut CStorVolume| volume.annotations_mut().extend(kept.clone())).unwrap();
+    world.cancel().await;
+    world.assert_unchanged();
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_backup_is_not_purged_while_a_revert_reads_it() {
     let (world, _tasks) = World::start_with_csi();
     world.make_a_mistake().await;

@@ -140,4 +140,11 @@ async fn a_snapshot_that_an_older_copy_of_its_volume_lacks_keeps_the_volume() {
     delete::volume(&world.controller(), "v").await.unwrap();
     let record = crate::controller::snapshots::find(&world.controller(), "v", "s").await.unwrap();
     assert!(record.is_some_and(|record| record.taken().is_some()));
+
+    for is_needed in [true, false] {
+        delete::snapshot(&world.controller(), "v@s").await.unwrap();
+        let record = crate::controller::snapshots::find(&world.controller(), "v", "s").await.unwrap();
+        assert_eq!(record.is_some(), is_needed, "the deletion of a copy leaves it to the remaining content");
+        _ = contents.delete("content", &Default::default()).await;
+    }
 }

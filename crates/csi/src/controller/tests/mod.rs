@@ -522,6 +522,12 @@ async fn capacity_ends_at_the_read_only_threshold_and_needs_a_pool_for_each_repl
     assert_eq!(capacity::available(&world.controller(), request).await.unwrap(), 0);
 }
 
+#[test]
+fn digests_of_names_are_those_that_earlier_releases_stored() {
+    assert_eq!(records::volume_handle("Data.1"), "csi-dcf18382d8ec30f77c3de3245352f5a7");
+    assert_eq!(crate::freeze::node_label("node1"), "ca12f31b8cbf5f29e268ea64c20a37f3");
+}
+
 proptest! {
     #![proptest_config(ProptestConfig { rng_seed: proptest::test_runner::RngSeed::Fixed(1), ..ProptestConfig::default() })]
 

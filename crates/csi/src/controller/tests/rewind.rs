@@ -87,6 +87,10 @@ async fn a_revert_blocks_attachments_and_while_it_writes_snapshots_of_the_presen
     world.snapshot("before").await.unwrap();
     world.snapshot_with(&past, &METADATA).await.unwrap();
     assert_eq!(world.storage.lock().unwrap().names(), ["before", past.as_str()]);
+
+    annotate(ballast_api::k8s::records::SNAPSHOTS_ONLY, "true");
+    annotate(ballast_api::k8s::undelete::KEPT, "{}");
+    assert_eq!(delete::snapshot(&world.controller(), "v@before").await.unwrap_err().code(), Code::FailedPrecondition);
 }
 
 #[tokio::test(start_paused = true)]

@@ -3,6 +3,7 @@
 use ballast_api::k8s::config::{Config, ConfigError};
 use ballast_api::k8s::records::Record;
 use ballast_api::k8s::{CStorVolume, labels};
+use data_encoding::HEXLOWER;
 use k8s_openapi::jiff::Timestamp;
 use kube::ResourceExt as _;
 use serde::{Deserialize, Serialize};
@@ -34,7 +35,7 @@ impl Trimmed {
 
 /// A digest of the latest request.
 pub(super) fn request(volume: &CStorVolume) -> Option<String> {
-    volume.annotations().get(REQUEST).map(|text| format!("{:.16x}", Sha256::digest(text)))
+    volume.annotations().get(REQUEST).map(|text| HEXLOWER.encode(&Sha256::digest(text)[..8]))
 }
 
 pub(super) fn is_due(volume: &CStorVolume, now: Timestamp) -> Result<bool, ConfigError> {
