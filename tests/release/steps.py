@@ -63,7 +63,7 @@ def manual() -> Iterator[Step]:
         "manual-standalone",
         60,
         f"{INSTALL} --for core && {DEV_BUILD} && tests/standalone.sh",
-        reads=("docs/start/standalone.md",),
+        reads=("docs/start/standalone.md", "docs/operate/backups.md", "docs/operate/mirrors.md"),
     )
 
 

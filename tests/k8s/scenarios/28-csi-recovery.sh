@@ -73,6 +73,9 @@ eventually 90 "a CStorPoolCluster names them" apply csi_pool_cluster
 check "everything is adopted" kubectl_ballast adopt
 eventually 120 "the volume is healthy" volume_is_healthy data
 eventually 120 "its snapshot is ready" snapshot_is_ready early
+content=volumesnapshotcontent/$(k get volumesnapshot early -o 'jsonpath={.status.boundVolumeSnapshotContentName}')
+expect "it is retained" Retain kubectl get "$content" -o 'jsonpath={.spec.deletionPolicy}'
+check "it gets its policy back" kubectl patch "$content" --type merge --patch '{"spec": {"deletionPolicy": "Delete"}}'
 check "the snapshot is restored" apply csi_claim copy 1Gi "$(from_snapshot early)"
 eventually 120 "the copy is healthy" volume_is_healthy copy
 check "the copy is deleted" k delete pvc copy

@@ -138,7 +138,7 @@ node_may_not() { # words patch
   grep -F -- "$1" <<<"$output" || { echo "$output"; return 1; }
 }
 # Prints how many of Ballast's definitions the API server refuses to delete.
-protected_definitions() { kubectl delete --dry-run=server -f "$CHART/crds" 2>&1 | grep -c 'would destroy its volumes' || true; }
+protected_definitions() { kubectl delete --dry-run=server -f "$CHART/crds" 2>&1 | grep -c 'would orphan its volumes' || true; }
 add_pool() {
   echo '{apiVersion: openebs.io/v1alpha1, kind: CStorPool, metadata: {name: guarded}, spec: {}}' | kubectl create -f -
 }

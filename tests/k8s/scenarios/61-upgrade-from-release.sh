@@ -1,12 +1,12 @@
 #!/usr/bin/env bash
 # A rolling upgrade from an earlier release, with each chart's default image. MySQL writes to two replicas meanwhile,
 # and other pods to an in-tree and a CSI volume of three. A release without CSI gets no CSI volume, and one without
-# TLS moves to TLS afterwards, under the same load.
+# TLS moves to TLS afterwards, under the same load. If the release has today's pool format, the upgrade is then undone.
 #
 # KEEP_OLD_IMAGE=1 is the negative control: the new tag gets the old binary, so "the image was replaced" must fail.
 #
 # cluster: nodes=3 uml=1 alone
-# minutes: 30
+# minutes: 40
 # covers: crates/api/ crates/ballast/ crates/client/ crates/csi/ crates/ndm/ crates/operator/ crates/planner/
 # covers: crates/pool/ crates/replica/ crates/rpc/ crates/shard/ crates/target/ charts/ Cargo.toml scripts/build-release.sh
 # covers: examples/csi-storageclass.yaml tests/k8s/workloads/mysql.sh
@@ -111,6 +111,27 @@ chart_has_rolled_out() {
   for workload in $workloads; do kubectl -n "$SPACE" rollout status "$workload" --timeout=5m || return 1; done
 }
 
+# The command of docs/operate/upgrades.md.
+go_back() {
+  first=$(rows mysql)
+  check "the upgrade is rolled back" helm rollback openebs 1 --namespace "$SPACE"
+  check "the release's workloads roll out" chart_has_rolled_out
+  eventually 600 "every container is ready with $OLD_IMAGE again" all_are_ready_with "$OLD_IMAGE"
+  eventually 60 "every container runs the release again" all_report "$OLD_VERSION" "${old_components[@]}"
+  volumes_serve_on "after the rollback"
+  echo "MySQL's longest pause during the rollback was $(longest_pause "$first")"
+}
+volumes_serve_on() { # when
+  local pod
+  writes_continue "$1"
+  eventually 120 "the two-replica volume has a witness" tolerates_a_loss "$(volume_of mysql)"
+  for pod in "${pods[@]}"; do
+    lines_continue "$pod" "$1"
+    eventually 120 "the volume of $pod is healthy" tolerates_a_loss "$(volume_of "$pod")"
+  done
+}
+pool_format() { grep -o 'pool format [0-9]*' <<<"$1" || true; } # version
+
 tls_mode() { kubectl -n "$SPACE" get secret ballast-tls-control -o json | jq -r '.data.mode | @base64d'; }
 pools_refuse_plaintext() {
   local endpoint endpoints
@@ -183,12 +204,7 @@ check "the image was replaced" image_was_replaced
 check "the chart's workloads roll out" chart_has_rolled_out
 eventually 600 "every container is ready with $NEW_IMAGE" all_are_ready_with "$NEW_IMAGE"
 eventually 60 "every container runs the new binary" all_report "$NEW_VERSION" "${COMPONENTS[@]}" "${CSI_COMPONENTS[@]}"
-writes_continue "after the upgrade"
-eventually 120 "the two-replica volume has a witness" tolerates_a_loss "$(volume_of mysql)"
-for pod in "${pods[@]}"; do
-  lines_continue "$pod" "after the upgrade"
-  eventually 120 "the volume of $pod is healthy" tolerates_a_loss "$(volume_of "$pod")"
-done
+volumes_serve_on "after the upgrade"
 echo "MySQL's longest pause during the upgrade was $(longest_pause "$first")"
 
 if release_has tls; then
@@ -197,6 +213,7 @@ if release_has tls; then
 else
   move_to_tls
 fi
+if [ "$(pool_format "$OLD_VERSION")" = "$(pool_format "$NEW_VERSION")" ]; then go_back; fi
 
 for pod in "${pods[@]}"; do verify_lines "$pod"; done
 check "their pods are deleted" k delete pods "${pods[@]}"

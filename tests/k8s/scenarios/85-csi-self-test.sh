@@ -25,6 +25,9 @@ fails_and_says_why() {
   ! self_test --node nowhere --timeout 40s -o json &&
     jq -e '., ([.steps[].result] == ["failed", "ok"] and (.steps[0].detail | contains("Unschedulable")))' "$REPORT"
 }
+is_not_placed() {
+  ! self_test --node uml1 --timeout 30s -o json && jq -e '., [.steps[].result] == ["failed", "ok"]' "$REPORT"
+}
 leftovers() { kubectl get namespaces,storageclasses,volumesnapshotclasses -l openebs.io/self-test -o name; }
 only_the_bystander_is_left() {
   prints "" leftovers && prints "persistentvolume/$(volume_of bystander)" kubectl get pv -o name &&
@@ -57,6 +60,13 @@ expect "no process of the other volume has restarted" "$before" bystander_proces
 
 check "a pod that cannot run fails the test, with the reason" fails_and_says_why
 eventually 30 "the failed test has left nothing" only_the_bystander_is_left
+
+pool=$(kubectl get cstorpools -o name | head -n 1)
+check "a pool is cordoned" kubectl annotate "$pool" openebs.io/cordon=true
+eventually 30 "it takes no replicas" kubectl wait "$pool" --for condition=Schedulable=False --timeout=5s
+check "a volume that cannot be placed fails the test" is_not_placed
+check "the pool is uncordoned" kubectl annotate "$pool" openebs.io/cordon-
+check "that volume is gone" only_the_bystander_is_left
 
 check "a killed test leaves its namespace" is_killed
 check "the manual's command deletes that" kubectl delete namespace -l openebs.io/self-test --timeout=120s
