@@ -54,7 +54,7 @@ pub(crate) enum Terms {
 }
 
 impl Attachment {
-    fn is_of(&self, host: &str) -> bool {
+    pub(crate) fn is_of(&self, host: &str) -> bool {
         self.host.eq_ignore_ascii_case(host)
     }
 

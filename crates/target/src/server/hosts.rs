@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use ballast_api::VolumeId;
-use tokio::sync::oneshot;
+use tokio::sync::{oneshot, watch};
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
@@ -17,12 +17,22 @@ use crate::scsi::{Command, io_bytes};
 
 /// How often a session whose I/O is barred looks whether its host has been readmitted.
 const READMISSION_INTERVAL: Duration = Duration::from_secs(1);
+/// How long a login waits for the ended sessions of its host. Their writes may be waiting for a quorum.
+const DEPARTURE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The attachments of all volumes of a process.
 pub(super) struct Hosts {
     root: PathBuf,
     /// The records of this process's open sessions and controllers.
     connected: Mutex<BTreeSet<u64>>,
+    departures: Mutex<Vec<Departure>>,
+}
+
+/// An iSCSI session whose connection has ended. Until its [`Visit`] is dropped, its record may be out of date.
+#[derive(Clone)]
+struct Departure {
+    attachment: Attachment,
+    visit: watch::Receiver<()>,
 }
 
 /// Why a login was not recorded, and must fail.
@@ -46,6 +56,8 @@ pub(super) struct Visit {
     /// The record of an absent client that this session may continue. Until its [`Arrival`] is known, it has none of its
     /// own, so that no number of idle reconnects leaves a record that an outdated client could pass as.
     borrowed: Option<u64>,
+    /// It sends nothing, and closes when the visit is dropped.
+    alive: watch::Sender<()>,
 }
 
 /// What the first commands of an iSCSI session show.
@@ -67,6 +79,7 @@ pub(super) struct ArrivalCheck {
     has_tested: bool,
     /// Receives a message when the doubt has ended.
     readmitted: Option<oneshot::Receiver<()>>,
+    departure: Option<(Arc<Hosts>, Departure)>,
 }
 
 impl Drop for ArrivalCheck {
@@ -74,6 +87,9 @@ impl Drop for ArrivalCheck {
         // An idle client that has reconnected sends nothing but its logout.
         if let Some(report) = self.report.take_if(|_| !self.has_inquired && !self.is_doubted) {
             _ = report.send(Arrival::Reconnect);
+        }
+        if let Some((hosts, departure)) = self.departure.take() {
+            hosts.departures().push(departure);
         }
     }
 }
@@ -103,20 +119,39 @@ impl ArrivalCheck {
 
 impl Hosts {
     pub(super) fn new(root: PathBuf) -> Arc<Self> {
-        Arc::new(Self { root, connected: Mutex::default() })
+        Arc::new(Self { root, connected: Mutex::default(), departures: Mutex::default() })
     }
 
     fn connected(&self) -> MutexGuard<'_, BTreeSet<u64>> {
         self.connected.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// The departures that are still being recorded.
+    fn departures(&self) -> MutexGuard<'_, Vec<Departure>> {
+        let mut departures = self.departures.lock().unwrap_or_else(PoisonError::into_inner);
+        departures.retain(|departure| departure.visit.has_changed().is_ok());
+        departures
+    }
+
+    /// A client can reconnect faster than the disk records its last session, and would then be taken for another client.
+    async fn wait_for_departures(&self, login: &Attachment) {
+        let departures = self.departures().clone();
+        for Departure { attachment, mut visit } in departures {
+            if attachment.volume == login.volume && attachment.is_of(&login.host) {
+                _ = visit.changed().await;
+            }
+        }
+    }
+
     /// Records a login to the target with this IQN or NQN. An NVMe attachment gets its namespace id here.
     pub(super) async fn admit(self: &Arc<Self>, target: &str, attachment: Attachment) -> Result<Visit, Refusal> {
         // Both protocols end the name with that of the volume.
         let records = HostRecords::new(&self.root, target.rsplit(':').next().unwrap_or(target));
+        _ = timeout(DEPARTURE_TIMEOUT, self.wait_for_departures(&attachment)).await;
         let id = getrandom::u64().map_err(io::Error::from)?;
         self.connected().insert(id);
-        let visit = Visit { hosts: self.clone(), records, id, attachment, is_doubted: false, borrowed: None };
+        let alive = watch::Sender::new(());
+        let visit = Visit { hosts: self.clone(), records, id, attachment, is_doubted: false, borrowed: None, alive };
         spawn_blocking(move || visit.begin()).await.map_err(io::Error::from)?
     }
 }
@@ -187,12 +222,14 @@ impl Visit {
     /// The check for an iSCSI session, and a future that records its result. That ends when the check is dropped.
     pub(super) fn check_arrival(self) -> (ArrivalCheck, impl Future<Output = Option<Self>>) {
         let ((report, mut arrival), (mut readmit, readmitted)) = (oneshot::channel(), oneshot::channel());
+        let departure = Departure { attachment: self.attachment.clone(), visit: self.alive.subscribe() };
         let check = ArrivalCheck {
             report: Some(report),
             is_doubted: self.is_doubted,
             has_inquired: false,
             has_tested: false,
             readmitted: Some(readmitted),
+            departure: Some((self.hosts.clone(), departure)),
         };
         let recorded = async move {
             let mut visit = self;
@@ -276,5 +313,32 @@ impl Visit {
 impl Drop for Visit {
     fn drop(&mut self) {
         self.hosts.connected().retain(|id| *id != self.id && Some(*id) != self.borrowed);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_reconnect_waits_until_the_last_session_of_its_host_is_recorded() {
+        let (root, volume) = (tempfile::tempdir().unwrap(), VolumeId::random());
+        let hosts = Hosts::new(root.path().to_owned());
+        let admit = async |number| {
+            let route = Route::Iscsi { isid: [0x80, 0, 0, 0, 0, number] };
+            let login = Attachment { host: String::from("a"), address: [127, 0, 0, 1].into(), volume, route };
+            hosts.admit("iqn:db", login).await.unwrap()
+        };
+        drop(admit(1).await);
+        HostRecords::new(root.path(), "db").outdate().unwrap();
+        let (mut successor, recorded) = admit(2).await.check_arrival();
+        assert!(successor.allows(&Command::TestUnitReady) && successor.allows(&Command::ReadCapacity10));
+        drop(successor);
+        let slow_disk = async {
+            tokio::time::sleep(Duration::from_millis(200)).await;
+            drop(recorded.await);
+        };
+        assert!(!tokio::join!(admit(3), slow_disk).0.is_doubted);
+        assert!(hosts.departures().is_empty());
     }
 }
