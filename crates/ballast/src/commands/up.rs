@@ -81,13 +81,16 @@ pub(super) async fn run(args: UpArgs, child_args: Vec<OsString>) -> anyhow::Resu
     if !args.no_rebalance {
         running.start_rebalancing();
     }
-    let bring_up = async {
-        running.bring_up(initialized).await?;
-        // Only now, so that a start that fails changes no option.
-        // Startup must continue on a full disk, because freeing space needs a running cluster.
+    // Startup must continue on a full disk, because freeing space needs a running cluster.
+    let save_options = || {
         if let Err(error) = args.settings.save() {
             progress(&format!("WARNING: cannot save the options: {error}; give them again at the next start"));
         }
+    };
+    let bring_up = async {
+        running.bring_up(initialized).await?;
+        // Only now, so that a start that fails changes no option.
+        save_options();
         let status = running.status().await;
         let volumes = || status.volumes.iter().map(|volume| volume.name.as_str());
         for name in read_only.iter().filter(|name| !volumes().any(|volume| volume == name.as_str())) {
@@ -104,7 +107,11 @@ pub(super) async fn run(args: UpArgs, child_args: Vec<OsString>) -> anyhow::Resu
     };
     let started = tokio::select! {
         started = bring_up => started.map(|()| None),
-        signal = signals.next() => Ok(Some(signal)),
+        signal = signals.next() => {
+            // The target may already have served with them, and the next start must not drop a new --chap.
+            save_options();
+            Ok(Some(signal))
+        }
     };
     let cause = match &started {
         Ok(Some(signal)) => signal,

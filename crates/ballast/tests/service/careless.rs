@@ -46,3 +46,15 @@ fn a_shipped_repository_is_neither_replaced_nor_followed_by_its_own_seed() {
         assert!(refusal(dir, &format!("backup {command} -r {repository}")).contains("mount its file system"));
     }
 }
+
+#[test]
+fn a_start_that_is_interrupted_while_it_waits_for_a_pool_saves_its_options() {
+    let (temp, portal) = (tempfile::tempdir().unwrap(), free_address());
+    let dir = temp.path();
+    stop(up(dir, &portal, &["--pools", "2", "--replicas", "1"]), Signal::TERM);
+    fs::remove_file(dir.join("pools/pool-1/disk-0.img")).unwrap();
+    let starting = Up(ballast(dir, &["up", "--initiator", "iqn.2027-01.test:only"]).spawn().unwrap());
+    until("it responds", || run(dir, &["status"]).0.then_some(()));
+    stop(starting, Signal::INT);
+    assert!(fs::read_to_string(dir.join("settings.json")).unwrap().contains("test:only"));
+}
