@@ -294,13 +294,17 @@ impl Fixture {
 }
 
 impl Session {
-    /// Starts a process and waits until it is configured.
-    pub(crate) async fn start(&mut self, fixture: &Fixture, index: usize) {
+    pub(crate) fn spawn(&mut self, fixture: &Fixture, index: usize) {
         self.servers[index] = Some(fixture.serve(index));
         self.status[index].send_modify(|status| {
             status.state = ProcessState::Running;
             status.starts += 1;
         });
+    }
+
+    /// Starts a process and waits until it is configured.
+    pub(crate) async fn start(&mut self, fixture: &Fixture, index: usize) {
+        self.spawn(fixture, index);
         let starts = self.status[index].borrow().starts;
         let mut configured = self.cluster.nodes()[index].configured();
         let wait = configured.wait_for(|start| *start == starts);

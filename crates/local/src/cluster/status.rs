@@ -26,6 +26,9 @@ impl Cluster {
 
     /// Like [`Self::status`], with the rewind windows and the clocks.
     pub(crate) async fn detailed_status(&self) -> DetailedStatus {
+        // Before the table is read, which a pool's first configuration completes.
+        let starting =
+            Vec::from_iter(self.pools().filter(|node| *node.configured.borrow() == 0).map(|node| &node.name));
         let table = self.table();
         let pool_queries =
             futures_util::future::join_all(self.pools().map(async |node| (node, query_pool(node).await)));
@@ -76,12 +79,14 @@ impl Cluster {
             .and_then(Response::received)
             .map(|status| status.portal.clone())
             .filter(|portal| !portal.is_empty());
+        let describe =
+            |(node, response): (&Node, _)| node_report(node, response, &table, starting.contains(&&node.name));
         let report = StatusReport {
             portal: portal.unwrap_or_else(|| self.portal.to_string()),
             data_dir: self.dir.root().display().to_string(),
             processes: self.nodes().iter().filter(|node| !node.is_removed()).map(process_report).collect(),
             volumes,
-            pools: pools.into_iter().map(|(node, response)| node_report(node, response, &table)).collect(),
+            pools: pools.into_iter().map(describe).collect(),
         };
         let silent = self.targets().zip(&targets).filter(|(_, response)| matches!(response, Response::Unresponsive));
         let unresponsive_targets = silent.map(|(node, _)| node.name.clone()).collect();
@@ -143,10 +148,16 @@ fn process_report(node: &Node) -> ProcessReport {
     }
 }
 
-fn node_report(node: &Node, response: Response<PoolStatus>, table: &Table) -> PoolReport {
+fn node_report(node: &Node, response: Response<PoolStatus>, table: &Table, is_starting: bool) -> PoolReport {
+    let is_unlisted = |replica: &control::ReplicaStatus| {
+        VolumeId::from_slice(&replica.volume).is_ok_and(|id| !table.volumes.contains_key(&id))
+    };
     let draining = table.pool_named(&node.name).is_some_and(|pool| pool.draining);
     let (state, detail) = match (response, node.original()) {
         (_, Some(original)) => (PoolState::Offline, refusal(&node.name, &original)),
+        (Response::Received(status), _) if is_starting && status.replicas.iter().any(is_unlisted) => {
+            (PoolState::Unknown, "starting; its volumes are not listed yet".to_owned())
+        }
         (Response::Received(status), _) => return PoolReport { draining, ..pool_report(&node.name, &status) },
         (Response::Unresponsive, _) => (PoolState::Unknown, "not responding".to_owned()),
         (Response::Down, _) => {

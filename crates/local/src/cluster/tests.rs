@@ -53,6 +53,22 @@ async fn the_table_is_unchanged_after_losing_the_registry() {
 }
 
 #[tokio::test]
+async fn a_pool_is_not_online_before_its_volumes_are_listed() {
+    let fixture = Fixture::new();
+    let session = fixture.all_up().await;
+    session.create("one", 3).await.unwrap();
+    session.down().await;
+    std::fs::remove_dir_all(fixture.dir.registry()).unwrap();
+    let mut session = fixture.up(&[]).await;
+    let cluster = session.cluster.clone();
+    let _busy = cluster.changes.lock().await;
+    session.spawn(&fixture, 0);
+    let status = cluster.status().await;
+    assert_eq!((status.volumes.len(), status.pools[0].state), (0, PoolState::Unknown));
+    assert!(status.pools[0].detail.contains("not listed yet"), "{}", status.pools[0].detail);
+}
+
+#[tokio::test]
 async fn a_failed_creation_leaves_no_replica_or_record() {
     let fixture = Fixture::new();
     let session = fixture.all_up().await;
