@@ -17,6 +17,8 @@ impl Pool {
     /// are created if they have a size. Devices that are not blank are refused. Every later opening
     /// needs the new devices.
     pub fn add_devices(&self, devices: &[DeviceConfig]) -> Result<(), PoolError> {
+        // Otherwise the clean-up below could delete a file that a concurrent call is adding.
+        let _exclusive = self.inner.adding_devices.lock().unwrap_or_else(PoisonError::into_inner);
         let io = self.engine().options.io;
         let absent: Vec<&DeviceConfig> = devices.iter().filter(|device| is_absent(device)).collect();
         let open = |device: &DeviceConfig| -> Result<Arc<dyn Device>> {
@@ -26,7 +28,7 @@ impl Pool {
         };
         let opened: Result<Vec<_>> = devices.iter().map(open).collect();
         let before = self.engine().devices.len();
-        let added = opened.and_then(|opened| self.add_devices_on(opened));
+        let added = opened.and_then(|opened| self.add_exclusively(opened));
         // Keep the new files if the pool uses one of them, or has faulted and may have recorded one.
         let untouched = self.engine().devices.len() == before && !self.engine().state().health().is_faulted();
         if added.is_err() && untouched {
@@ -37,6 +39,11 @@ impl Pool {
 
     /// Like [`Pool::add_devices`], with open devices.
     pub fn add_devices_on(&self, devices: Vec<Arc<dyn Device>>) -> Result<(), PoolError> {
+        let _exclusive = self.inner.adding_devices.lock().unwrap_or_else(PoisonError::into_inner);
+        self.add_exclusively(devices)
+    }
+
+    fn add_exclusively(&self, devices: Vec<Arc<dyn Device>>) -> Result<()> {
         let engine = self.engine();
         let devices: Vec<Arc<PoolDevice>> =
             devices.into_iter().map(|device| Arc::new(PoolDevice::new(device))).collect();
@@ -47,10 +54,7 @@ impl Pool {
             }
         }
         let before = engine.devices.len();
-        let added = {
-            let _exclusive = self.inner.adding_devices.lock().unwrap_or_else(PoisonError::into_inner);
-            online::add_devices(engine, &devices)
-        };
+        let added = online::add_devices(engine, &devices);
         if added.is_err() && engine.devices.len() == before {
             devices.iter().for_each(|device| drop(device.raw().unlock()));
         }

@@ -533,3 +533,23 @@ fn metadata_extends_to_added_devices() {
     let full = run(0).unwrap_err().to_string();
     assert!(full.contains("metadata region"), "{full}");
 }
+
+#[test]
+fn concurrent_additions_of_one_file_leave_that_file() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut paths = vec![dir.path().join("first")];
+    let pool = start(&paths).unwrap();
+    for round in 0..8 {
+        paths.push(dir.path().join(format!("added-{round}")));
+        let (new, barrier) = (config(&paths[round + 1..]).devices, std::sync::Barrier::new(4));
+        let add = || {
+            barrier.wait();
+            pool.add_devices(&new).is_ok()
+        };
+        let results = std::thread::scope(|scope| [(); 4].map(|()| scope.spawn(add)).map(|it| it.join().unwrap()));
+        assert_eq!(results.iter().filter(|is_added| **is_added).count(), 1);
+        assert!(new[0].path.exists(), "round {round}");
+    }
+    pool.close().unwrap();
+    assert_eq!(Pool::open(&paths, OpenOptions::default()).unwrap().stats().devices.len(), paths.len());
+}
