@@ -13,7 +13,7 @@ pub(crate) async fn retire(endpoint: &str, volume: VolumeId, replica: VolumeRef,
     let observed = context.observations.replicas(volume);
     let request = retirement(replica.clone(), observed.iter().map(|(_, status)| status)).map_err(|kept| {
         // These are the codes of an audit that runs, and of one that has failed. Both hold back the pool's deletion.
-        let code = if kept == Kept::MayVote { Code::Aborted } else { Code::DataLoss };
+        let code = if kept == Kept::SinceSalvage { Code::DataLoss } else { Code::Aborted };
         CallError::Refused { endpoint: endpoint.to_owned(), code, message: kept.to_string() }
     })?;
     match context.processes.retire_replica(endpoint, request).await {

@@ -16,6 +16,9 @@ pub enum Kept {
     /// See [`predates_salvage`]. Only an administrator ends this.
     #[error("the replica is from before a salvage, and may hold writes that the volume has lost")]
     SinceSalvage,
+    /// See [`is_only_spare`]. This passes when the new replica votes.
+    #[error("the replica is kept until the volume has a second copy again")]
+    OnlySpare,
 }
 
 /// Why an administrator may not discard a replica.
@@ -39,6 +42,15 @@ fn group_of<'a>(all: impl Iterator<Item = &'a ReplicaStatus> + Clone) -> Option<
     lineage::leader(all.map(|status| ((), status)), |_| true).map(|(_, leader)| Group::led_by(leader, String::new()))
 }
 
+/// Whether a former member is the only copy beside the group's one data voter, while another copy is coming: a learner
+/// is being filled, or a former witness is about to free its pool. The old copy may lack writes, but it can be exported.
+fn is_only_spare<'a>(held: &ReplicaStatus, group: &Group, mut all: impl Iterator<Item = &'a ReplicaStatus>) -> bool {
+    let is_witness = |id: u64| ReplicaId(id).is_witness();
+    let count = |is_voter| group.members.iter().filter(|it| it.voter == is_voter && !is_witness(it.replica)).count();
+    let is_coming = count(false) > 0 || all.any(|it| is_witness(it.replica) && group.member(it.replica).is_none());
+    held.applied_index > 0 && !is_witness(held.replica) && count(true) == 1 && is_coming
+}
+
 /// The request that deletes a former member after an audit. `all` are the volume's replicas in all pools.
 pub fn retirement<'a>(
     replica: VolumeRef,
@@ -50,7 +62,11 @@ pub fn retirement<'a>(
     if gate::may_vote(replica.replica, all.clone()) {
         return Err(Kept::MayVote);
     }
-    Ok(gate::retirement(VolumeRef { unused: false, ..replica }, group_of(all).as_ref()))
+    let (held, group) = (all.clone().find(|held| held.replica == replica.replica), group_of(all.clone()));
+    if held.zip(group.as_ref()).is_some_and(|(held, group)| is_only_spare(held, group, all)) {
+        return Err(Kept::OnlySpare);
+    }
+    Ok(gate::retirement(VolumeRef { unused: false, ..replica }, group.as_ref()))
 }
 
 /// Checks an administrator's request to delete the `held` replica of the pool with this id, without an audit.
@@ -58,7 +74,9 @@ pub fn check_discard(held: &ReplicaStatus, pool: &[u8], group: Option<&Group>) -
     let group = group.filter(|group| group.has_quorum()).ok_or(Needed::NoQuorum)?;
     // A replica that cannot start reports id 0.
     let is_member = group.members.iter().any(|one| one.pool == pool && [0, one.replica].contains(&held.replica));
-    if (is_member || group.changing) && !matches!(held.role(), ReplicaRole::Forked | ReplicaRole::Failed) {
+    // A restored replica recovers for ever if it knows none of the present voters.
+    let is_working = !held.recovering && !matches!(held.role(), ReplicaRole::Forked | ReplicaRole::Failed);
+    if (is_member || group.changing) && is_working {
         return Err(Needed::Working);
     }
     // A failed replica may still vote.
@@ -90,6 +108,22 @@ mod tests {
     }
 
     #[test]
+    fn the_only_spare_copy_stays_while_another_is_coming() {
+        let former = ReplicaStatus { applied_index: 5, ..status(2, "follower", 1, &[1, 2]) };
+        let (alone, witness) = (status(1, "leader", 1, &[1]), ReplicaId::witness(3).0);
+        let filling = |voters: &[u64]| {
+            let mut leader = status(1, "leader", 1, voters);
+            leader.members.push(ballast_api::control::MemberStatus { replica: 4, ..Default::default() });
+            leader
+        };
+        assert_eq!(keepers(2, &[filling(&[1]), former.clone()]), Err(Kept::OnlySpare));
+        assert_eq!(keepers(2, &[filling(&[1, 5]), former.clone()]), Ok(vec![1, 5]));
+        let vacating = [alone.clone(), former.clone(), status(witness, "follower", 1, &[1, 2])];
+        assert_eq!([2, witness].map(|id| keepers(id, &vacating)), [Err(Kept::OnlySpare), Ok(vec![1])]);
+        assert_eq!(keepers(2, &[alone, former]), Ok(vec![1]), "its pool may be the only one for a new copy");
+    }
+
+    #[test]
     fn a_restored_former_member_never_vouches_for_the_real_replica() {
         let all = [status(1, "leader", 50, &[1]), status(9, "leader", 2, &[9])];
         assert_eq!([keepers(9, &all), keepers(1, &all)], [Err(Kept::MayVote), Ok(vec![9])]);
@@ -104,6 +138,8 @@ mod tests {
         assert_eq!(check(2, "follower", Some(&group)), Err(Needed::Working));
         assert_eq!((check(2, "forked", Some(&group)), check(4, "follower", Some(&group))), (Ok(()), Ok(())));
         assert_eq!(check(4, "follower", None), Err(Needed::NoQuorum));
+        let restored = ReplicaStatus { recovering: true, ..status(2, "candidate", 1, &[2]) };
+        assert_eq!(check_discard(&restored, &[2], Some(&group)), Ok(()));
         group.members[2].in_contact = Some(false);
         assert_eq!(check(2, "failed", Some(&group)), Err(Needed::NoQuorum));
     }

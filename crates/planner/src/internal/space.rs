@@ -34,23 +34,27 @@ pub fn essential_bytes(leader: &ReplicaStatus) -> u64 {
 /// The part of [`copy_bytes`] that a new replica of this leader's volume would share with its origin in `pool`.
 pub fn shared_bytes(leader: &ReplicaStatus, pool: &PoolStatus) -> u64 {
     let Some(origin) = &leader.origin else { return 0 };
-    // A status may list only a volume's newest snapshot, so a voter is taken to have them all.
+    // A status may list only a volume's newest snapshot, so a replica that has applied its log is taken to have them all.
     let has_origin = |replica: &ReplicaStatus| {
         let is_voter = matches!(replica.role(), ReplicaRole::Leader | ReplicaRole::Follower | ReplicaRole::Candidate);
-        let is_origin = replica.volume == origin.volume && is_voter && !ReplicaId(replica.replica).is_witness();
+        let is_filled = is_voter || (replica.role() == ReplicaRole::Learner && replica.applied_index > 0);
+        let is_origin = replica.volume == origin.volume && is_filled && !ReplicaId(replica.replica).is_witness();
         is_origin || replica.origin.as_ref() == Some(origin)
     };
     if pool.replicas.iter().any(has_origin) { leader.shared_bytes } else { 0 }
 }
 
 /// Whether the leader of a clone's origin is filling a new replica. The clone's own new replica waits for that, because
-/// it can then share those blocks, and would take as long to copy them.
+/// it can then share those blocks, and would take as long to copy them. A learner that is current may never be
+/// promoted, as when an audit finds damage.
 pub fn is_origin_arriving(origin_leader: &ReplicaStatus) -> bool {
     let learners =
         origin_leader.members.iter().filter(|member| !member.voter && !ReplicaId(member.replica).is_witness());
     let mut healths =
         learners.map(|learner| ReplicaHealth::of(learner, origin_leader.replica, origin_leader.last_index));
-    healths.any(|health| !matches!(health, ReplicaHealth::Unreachable | ReplicaHealth::Stalled(_)))
+    healths.any(|health| {
+        !matches!(health, ReplicaHealth::Current | ReplicaHealth::Unreachable | ReplicaHealth::Stalled(_))
+    })
 }
 
 /// The status of a clone that waits because of [`is_origin_arriving`].
@@ -65,7 +69,7 @@ pub fn add_rebuild(pool: &mut Pool, copy_bytes: u64, arrived: Option<&ReplicaSta
 
 #[cfg(test)]
 mod tests {
-    use ballast_api::control::SnapshotRef;
+    use ballast_api::control::{MemberStatus, SnapshotRef};
 
     use super::*;
 
@@ -93,6 +97,17 @@ mod tests {
         let beside = |replica| shared_bytes(&clone, &PoolStatus { replicas: vec![replica], ..PoolStatus::default() });
         let (voter, learner) = (of_origin(ReplicaId(1), "follower"), of_origin(ReplicaId(1), "learner"));
         let witness = of_origin(ReplicaId::witness(1), "follower");
-        assert_eq!([voter, clone.clone(), learner, witness].map(beside), [490, 490, 0, 0]);
+        let filled = ReplicaStatus { applied_index: 7, ..learner.clone() };
+        assert_eq!([voter, clone.clone(), filled, learner, witness].map(beside), [490, 490, 490, 0, 0]);
+    }
+
+    #[test]
+    fn a_clone_does_not_wait_for_the_promotion_of_its_origins_learner() {
+        let with_learner_at = |index| {
+            let learner =
+                MemberStatus { replica: 2, in_contact: Some(true), matched_index: Some(index), ..Default::default() };
+            ReplicaStatus { replica: 1, last_index: 5000, members: vec![learner], ..ReplicaStatus::default() }
+        };
+        assert_eq!([0, 7, 5000].map(|index| is_origin_arriving(&with_learner_at(index))), [true, true, false]);
     }
 }
