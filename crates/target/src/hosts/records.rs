@@ -55,12 +55,15 @@ impl HostRecords {
 
     /// One entry for each attachment. `volume` is the one that has the name now.
     pub fn hosts(&self, volume: VolumeId) -> io::Result<Vec<RecordedHost>> {
-        let describe = |record: Record| RecordedHost {
-            is_outdated: record.refuses(),
-            address: record.attachment.address,
-            name: record.attachment.host,
-        };
-        Ok(self.list(volume)?.into_iter().map(describe).collect())
+        let mut hosts = Vec::new();
+        for record in self.list(volume)? {
+            let Attachment { host, address, .. } = &record.attachment;
+            let entry = |is_outdated| RecordedHost { name: host.clone(), address: *address, is_outdated };
+            // The record of an NVMe host with a later namespace id also stands for the attachment that had the first.
+            hosts.extend(record.refuses().then(|| entry(true)));
+            hosts.extend((!record.is_outdated).then(|| entry(false)));
+        }
+        Ok(hosts)
     }
 
     /// Outdates all attachments, durably. The volume must be closed, and have no sessions.
@@ -181,6 +184,15 @@ impl HostRecords {
 mod tests {
     use super::super::rules::Route;
     use super::*;
+
+    #[test]
+    fn an_nvme_host_with_a_later_namespace_is_both_refused_and_current() {
+        let root = tempfile::tempdir().unwrap();
+        let (records, volume) = (HostRecords::new(root.path(), "db"), VolumeId::random());
+        let route = Route::Nvme { portal: ([10, 0, 0, 2], 4420).into(), namespace: 2 };
+        records.add(1, &Attachment { host: "a".into(), address: [10, 0, 0, 1].into(), volume, route }, false).unwrap();
+        assert_eq!(Vec::from_iter(records.hosts(volume).unwrap().iter().map(|host| host.is_outdated)), [true, false]);
+    }
 
     #[test]
     fn a_record_is_outdated_by_a_mark_or_by_another_volume_and_stray_files_are_ignored() {

@@ -113,10 +113,8 @@ impl<D: BlockDevice> TargetServer<D> {
         }
         let mut listeners = Vec::new();
         for (frontend, addresses) in [(Frontend::Iscsi, config.portals), (Frontend::Nvme, nvme_portals)] {
-            for addr in addresses {
-                listeners
-                    .push(Portal::bind(frontend, addr).await.map_err(|source| ServerError::Bind { addr, source })?);
-            }
+            let bound = Portal::bind_all(frontend, &addresses).await;
+            listeners.extend(bound.map_err(|(addr, source)| ServerError::Bind { addr, source })?);
         }
         let bound =
             |frontend| listeners.iter().filter(move |portal| portal.frontend == frontend).map(|portal| portal.address);

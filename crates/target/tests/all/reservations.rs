@@ -1,8 +1,10 @@
 //! Reservations across sessions: their effect on another initiator's tasks and sessions.
 
 use std::net::SocketAddr;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use ballast_target::BlockDevice as _;
 use ballast_target::iscsi::pdu::{TaskFunction, opcode, opcode_of};
 
 use crate::common::{IQN, Initiator, cdb, rw16, serve};
@@ -117,6 +119,19 @@ async fn a_superseded_target_does_not_confirm_a_reservation() {
     me.start(cdb(&[0x5f, RESERVE, 3, 0, 0, 0, 0, 0, 24]), &list, 0, 4096).await;
     let last = me.recv_until_closed().await;
     assert_eq!(Vec::from_iter(last.iter().map(|pdu| opcode_of(&pdu.bhs))), [opcode::ASYNC_MESSAGE]);
+}
+
+#[tokio::test]
+async fn a_change_that_failed_is_undone_before_the_next_write() {
+    let (_server, address, device) = serve(|_| {}).await;
+    let mut me = Initiator::ready(address, "iqn.me", 1, "").await;
+    assert_eq!(reserve_out(&mut me, REGISTER_IGNORE, 0, 0, 1).await, 0);
+    let enforced = device.load_state().await.unwrap();
+    device.loses_save_response.store(true, Ordering::SeqCst);
+    assert_ne!(reserve_out(&mut me, RESERVE, 3, 1, 0).await, 0);
+    assert_ne!(device.load_state().await.unwrap(), enforced);
+    Initiator::ready(address, "iqn.other", 1, "").await.write(0, &[1; 512]).await;
+    assert_eq!(device.load_state().await.unwrap(), enforced, "the next target would enforce this");
 }
 
 #[tokio::test]

@@ -32,6 +32,8 @@ pub struct GatedDevice {
     started: watch::Sender<u64>,
     error: Mutex<Option<DeviceError>>,
     no_leader: AtomicBool,
+    /// The next save takes effect, but reports a failure.
+    pub loses_save_response: AtomicBool,
     not_ready: AtomicBool,
 }
 
@@ -44,6 +46,7 @@ impl GatedDevice {
             started: watch::Sender::new(0),
             error: Mutex::new(None),
             no_leader: AtomicBool::new(false),
+            loses_save_response: AtomicBool::new(false),
             not_ready: AtomicBool::new(false),
         }
     }
@@ -150,7 +153,11 @@ impl BlockDevice for GatedDevice {
 
     async fn save_state(&self, state: Bytes) -> Result<(), DeviceError> {
         self.check()?;
-        self.memory.save_state(state).await
+        self.memory.save_state(state).await?;
+        match self.loses_save_response.swap(false, Ordering::SeqCst) {
+            true => Err(DeviceError::Unavailable("no quorum".into())),
+            false => Ok(()),
+        }
     }
 
     async fn flush(&self) -> Result<(), DeviceError> {

@@ -10,7 +10,8 @@
 //!   with every acknowledged change. A target restart is not a power loss: persistent reservations
 //!   survive it with or without APTPL, and so do their unreported unit attentions.
 //! * If the outcome of a save is unknown, because the Raft group lost its quorum, the in-memory
-//!   state is saved again before the next change.
+//!   state is saved again before the next change, read or write. A later target would otherwise
+//!   enforce a change that this one has ignored.
 //! * No block is read or written before the stored state has been loaded.
 //! * RESERVE ends with its I_T nexus, so a restarted target has no such reservation. Initiators
 //!   detect this from their unit attention.
@@ -43,22 +44,20 @@ const FORMAT_VERSION: u8 = 1;
 #[derive(Debug, Default)]
 pub struct Reservations {
     inner: Mutex<Inner>,
-    /// A reservation or unit attention exists, so commands cannot take the fast path.
+    /// A reservation, a unit attention or a failed save exists, so commands cannot take the fast path.
     needs_check: AtomicBool,
     loaded: OnceCell<()>,
     /// Held from the validation of a change until it is stored.
-    changing: tokio::sync::Mutex<SaveInDoubt>,
+    changing: tokio::sync::Mutex<()>,
 }
-
-/// Set if the last change may or may not have been stored.
-#[derive(Debug, Default)]
-struct SaveInDoubt(bool);
 
 #[derive(Debug, Default)]
 struct Inner {
     state: State,
     /// The holder of the SPC-2 reservation (RESERVE).
     reserved: Option<InitiatorPort>,
+    /// A save has failed, and may still take effect.
+    is_in_doubt: bool,
 }
 
 impl Reservations {
@@ -71,7 +70,10 @@ impl Reservations {
     fn change<R>(&self, change: impl FnOnce(&mut Inner) -> R) -> R {
         let mut inner = self.lock();
         let result = change(&mut inner);
-        let needs_check = inner.state.reservation.is_some() || inner.state.has_attentions() || inner.reserved.is_some();
+        let needs_check = inner.state.reservation.is_some()
+            || inner.state.has_attentions()
+            || inner.reserved.is_some()
+            || inner.is_in_doubt;
         self.needs_check.store(needs_check, Ordering::Release);
         result
     }
@@ -101,6 +103,10 @@ impl Reservations {
         if access == Access::Unrestricted || !self.needs_check.load(Ordering::Acquire) {
             return Ok(());
         }
+        if matches!(access, Access::Read | Access::Write) && self.lock().is_in_doubt {
+            let _changing = self.changing.lock().await;
+            Box::pin(self.resolve_doubt(device)).await.map_err(|error| device_error(&error))?;
+        }
         if let Some(sense) = self.take_attention(port) {
             return Err(Completion::check(sense));
         }
@@ -129,8 +135,8 @@ impl Reservations {
     /// PERSISTENT RESERVE IN.
     pub(super) async fn report<D: BlockDevice>(&self, device: &D, what: ReserveIn, allocation: u32) -> Completion {
         // Report only a state that is known to be stored.
-        let mut in_doubt = self.changing.lock().await;
-        if let Err(error) = self.resolve_doubt(device, &mut in_doubt).await {
+        let _changing = self.changing.lock().await;
+        if let Err(error) = self.resolve_doubt(device).await {
             return device_error(&error);
         }
         let inner = self.lock();
@@ -152,8 +158,8 @@ impl Reservations {
             Ok(out) => out,
             Err(sense) => return Completion::check(sense),
         };
-        let mut in_doubt = self.changing.lock().await;
-        if let Err(error) = self.resolve_doubt(device, &mut in_doubt).await {
+        let _changing = self.changing.lock().await;
+        if let Err(error) = self.resolve_doubt(device).await {
             return device_error(&error);
         }
         let mut new = {
@@ -180,23 +186,22 @@ impl Reservations {
             Err(Refusal::Sense(sense)) => return Completion::check(sense),
         }
         if self.lock().state != new {
-            in_doubt.0 = true;
             if let Err(error) = device.save_state(encode(&new)).await {
+                self.change(|inner| inner.is_in_doubt = true);
                 return device_error(&error);
             }
-            in_doubt.0 = false;
             self.change(|inner| inner.state = new);
         }
         Completion { abort, ..Completion::good() }
     }
 
     /// Saves the in-memory state again if the outcome of the last save is unknown. Fails if another target has taken over, and
-    /// may have changed the state.
-    async fn resolve_doubt<D: BlockDevice>(&self, device: &D, in_doubt: &mut SaveInDoubt) -> Result<(), DeviceError> {
-        if in_doubt.0 {
+    /// may have changed the state. The caller holds `changing`.
+    async fn resolve_doubt<D: BlockDevice>(&self, device: &D) -> Result<(), DeviceError> {
+        if self.lock().is_in_doubt {
             let state = encode(&self.lock().state);
             device.save_state(state).await?;
-            in_doubt.0 = false;
+            self.change(|inner| inner.is_in_doubt = false);
             return Ok(());
         }
         // The leader checks the epoch of any query. Damage to that block is no concern here.
