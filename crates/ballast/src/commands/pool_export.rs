@@ -24,7 +24,7 @@ pub(super) async fn run(args: PoolExportArgs) -> anyhow::Result<()> {
     let image = image.map_err(|error| anyhow!("cannot create {path}: {error}"))?;
     let written = replica.write_image(&image, args.skip_damaged).await;
     let damaged = match written.inspect_err(|_| _ = fs::remove_file(&args.to)) {
-        Err(error @ ExportError::Damaged(_)) => bail!("{error}. {SKIP_HINT}"),
+        Err(error @ (ExportError::Damaged(_) | ExportError::Incomplete)) => bail!("{error}. {SKIP_HINT}"),
         other => other?,
     };
     for range in damaged {
@@ -33,6 +33,9 @@ pub(super) async fn run(args: PoolExportArgs) -> anyhow::Result<()> {
             range.end - range.start,
             range.start
         ));
+    }
+    if replica.is_incomplete().await {
+        progress(&ExportError::Incomplete.to_string());
     }
     if let Some(range) = replica.unreached() {
         progress(&format!(

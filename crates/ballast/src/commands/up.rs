@@ -57,6 +57,11 @@ pub(super) async fn run(args: UpArgs, child_args: Vec<OsString>) -> anyhow::Resu
     let initialized = dir.check_format()?;
     check_portals(&options.target).await?;
     nvme.check(&options.target).await?;
+    if let Some(standby) = options.target.standby {
+        for portal in options.target.portals.iter().filter(|it| it.ip() != standby.ip() && !it.ip().is_loopback()) {
+            progress(&format!("WARNING: after a takeover, the hosts of {portal} must be able to reach {standby}"));
+        }
+    }
     // A clear error now beats a target in a restart loop.
     options.target.chap.as_deref().map(read_accounts).transpose().map_err(|error| anyhow!("--chap: {error}"))?;
     let pools = tokio::select! {

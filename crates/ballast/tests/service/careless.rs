@@ -58,3 +58,64 @@ fn a_start_that_is_interrupted_while_it_waits_for_a_pool_saves_its_options() {
     stop(starting, Signal::INT);
     assert!(fs::read_to_string(dir.join("settings.json")).unwrap().contains("test:only"));
 }
+
+#[test]
+fn a_half_imported_volume_gets_no_group_snapshot_and_is_exported_only_on_request() {
+    let temp = tempfile::tempdir().unwrap();
+    let dir = temp.path();
+    let running = up(dir, &free_address(), &["--pools", "1"]);
+    let line = ["volume", "import", "half", "-", "--size", "32Mi", "--raw"];
+    let mut import = Up(ballast(dir, &line).stdin(Stdio::piped()).spawn().unwrap());
+    import.0.stdin.as_mut().unwrap().write_all(&vec![1; 16 << 20]).unwrap();
+    let mapped = || status(dir)["volumes"][1]["replicas"][0]["mapped_bytes"].as_u64();
+    until("the import has written", || mapped().filter(|bytes| *bytes > 0));
+    import.0.kill().unwrap();
+    fs::remove_dir_all(dir.join("restores")).unwrap();
+    assert!(refusal(dir, "volume snapshot create demo,half both").contains("incomplete"));
+    stop(running, Signal::TERM);
+
+    let (device, image) = (dir.join("pools/pool-0/disk-0.img"), dir.join("image"));
+    let export = format!("pool export {} --volume half --to {}", device.display(), image.display());
+    assert!(refusal(dir, &export).contains("incomplete") && !image.exists());
+    let (success, printed) = run(dir, &Vec::from_iter(export.split(' ').chain(["--skip-damaged"])));
+    assert!(success && printed.contains("incomplete"), "{printed}");
+}
+
+#[test]
+fn an_old_registry_does_not_scale_a_volume_back() {
+    let (temp, portal) = (tempfile::tempdir().unwrap(), free_address());
+    let (dir, copy) = (&temp.path().join("data"), temp.path().join("registry"));
+    let first = up(dir, &portal, &["--pools", "2", "--volume", "db=8Mi"]);
+    wait_healthy(dir);
+    succeed(dir, "volume scale db --replicas 1");
+    stop(first, Signal::TERM);
+    assert!(Command::new("cp").arg("-r").arg(dir.join("registry")).arg(&copy).status().unwrap().success());
+    let second = up(dir, &portal, &[]);
+    wait_healthy(dir);
+    succeed(dir, "volume scale db --replicas 2");
+    stop(second, Signal::TERM);
+    fs::remove_dir_all(dir.join("registry")).unwrap();
+    fs::rename(copy, dir.join("registry")).unwrap();
+    let _third = up(dir, &portal, &[]);
+    wait_healthy(dir);
+    succeed(dir, "volume repair db");
+    assert_eq!(status(dir)["volumes"][0]["replicas"].as_array().unwrap().len(), 2);
+}
+
+#[test]
+fn the_status_names_the_old_copy_although_that_has_the_pools_usual_place() {
+    let (temp, portal) = (tempfile::tempdir().unwrap(), free_address());
+    let (dir, copy) = (&temp.path().join("data"), temp.path().join("copy"));
+    let usual = dir.join("pools/pool-0");
+    stop(up(dir, &portal, &["--pools", "1"]), Signal::TERM);
+    assert!(Command::new("cp").arg("-r").arg(&usual).arg(&copy).status().unwrap().success());
+    let second = up(dir, &portal, &[]);
+    wait_healthy(dir);
+    succeed(dir, "volume snapshot create demo later");
+    stop(second, Signal::TERM);
+    fs::rename(&usual, dir.join("pools/pool-1")).unwrap();
+    fs::rename(copy, usual).unwrap();
+    let _third = up(dir, &portal, &[]);
+    let detail = status(dir)["pools"][1]["detail"].to_string();
+    assert!(detail.contains("move pools/pool-0 out"), "{detail}");
+}

@@ -10,9 +10,18 @@ use ballast_api::control::PoolStatus;
 use super::{Cluster, ClusterError, Node};
 use crate::datadir::devices_in;
 
-/// The message for the user about the copy `name`.
-pub(super) fn refusal(name: &str, original: &str) -> String {
-    format!("refused as a duplicate of {original}; stop ballast, and move pools/{name} out of the data directory")
+/// Whether a pool has lost writes, as an old copy of a disk has.
+pub(super) fn is_outdated(pool: &PoolStatus) -> bool {
+    pool.replicas.iter().any(|replica| replica.recovering)
+}
+
+/// The message for the user about the refused pool `name`. The registry's pool may be the copy.
+pub(super) fn refusal(name: &str, original: &str, is_original_outdated: bool) -> String {
+    let (reason, copy) =
+        if is_original_outdated { (", which has lost writes and is the older one", original) } else { ("", name) };
+    format!(
+        "refused as a duplicate of {original}{reason}; stop ballast, and move pools/{copy} out of the data directory"
+    )
 }
 
 impl Cluster {
@@ -33,7 +42,7 @@ impl Cluster {
             Ok(status) => status.pool[..] == id.as_bytes()[..],
             // The pool has moved here, unless this is an old copy of it and the real disk is not mounted.
             Err(_) if !devices_in(&self.dir.pool(&other.name)).is_ok_and(|it| it.iter().any(|it| it.exists())) => {
-                own.replicas.iter().any(|replica| replica.recovering)
+                is_outdated(own)
             }
             Err(_) if other.status.borrow().last_exit.is_some() => true,
             Err(error) => return Err(error.into()),
@@ -43,7 +52,7 @@ impl Cluster {
 
     /// Removes any pool with the copy's name from the registry. The caller holds the change lock.
     pub(super) async fn refuse(&self, copy: &Node, original: &str) -> Result<(), ClusterError> {
-        tracing::error!("{} is {}", copy.name, refusal(&copy.name, original));
+        tracing::error!("{} is refused as a duplicate of {original}; `ballast status` says which to keep", copy.name);
         self.table.send_modify(|table| table.pools.retain(|_, pool| pool.name != copy.name));
         Ok(self.registry.save_pools(&self.table()).await?)
     }

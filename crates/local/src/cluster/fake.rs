@@ -126,7 +126,8 @@ impl PoolControl for Fake {
         if replica.role != "leader" {
             return Err(Status::failed_precondition("this pool does not lead the volume"));
         }
-        let snapshot = SnapshotStatus { snapshot: request.snapshot, name: request.name, ..SnapshotStatus::default() };
+        let (name, blocks) = (request.name, replica.blocks);
+        let snapshot = SnapshotStatus { snapshot: request.snapshot, name, blocks, ..SnapshotStatus::default() };
         replica.snapshots.push(snapshot);
         Ok(Response::new(Empty {}))
     }

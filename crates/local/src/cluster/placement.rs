@@ -8,6 +8,7 @@ use ballast_planner::placement::{self, Candidate, PlacementRequest, SpaceRanking
 
 use super::model::Member;
 use super::reconcile::PoolScan;
+use crate::names::VolumeName;
 
 /// The pools that may take a replica.
 pub(super) struct Candidates {
@@ -32,6 +33,17 @@ pub enum PlacementError {
         wanted: usize,
         /// The number of pools that can take a replica.
         found: usize,
+    },
+    /// A pool that has never responded to this registry may have a volume of the name.
+    #[error(
+        "{pool} has not responded yet, and may hold a volume named {name}; let it start, or stop ballast and move \
+         pools/{pool} out of the data directory"
+    )]
+    NameInDoubt {
+        /// The pool's name.
+        pool: String,
+        /// The new volume's name.
+        name: VolumeName,
     },
 }
 

@@ -11,6 +11,7 @@
 use std::fs::File;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, PoisonError};
 
 use ballast_api::VolumeId;
 use rustix::fs::FallocateFlags;
@@ -72,6 +73,19 @@ impl RegistryError {
 #[derive(Clone)]
 pub(crate) struct Registry {
     path: PathBuf,
+    state: Arc<Mutex<State>>,
+}
+
+struct State {
+    /// `None` after a failed change, because sled repeats its first error until it is opened again.
+    store: Option<Store>,
+    /// The records as of the last change that succeeded.
+    records: Table,
+}
+
+/// The sled database.
+struct Store {
+    path: PathBuf,
     db: sled::Db,
     pools: sled::Tree,
     volumes: sled::Tree,
@@ -104,6 +118,65 @@ impl Registry {
     /// Opens the registry. A damaged registry is moved to `registry.damaged` and replaced by an
     /// empty one; the second value is then a message for the user.
     pub(crate) fn open(path: &Path) -> Result<(Self, Option<String>), RegistryError> {
+        let (store, note) = Store::open(path)?;
+        let state = State { records: store.load(), store: Some(store) };
+        Ok((Self { path: path.to_owned(), state: Arc::new(Mutex::new(state)) }, note))
+    }
+
+    /// All records.
+    pub(crate) fn load(&self) -> Table {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner).records.clone()
+    }
+
+    /// Replaces all pool records with those of `table`.
+    pub(crate) async fn save_pools(&self, table: &Table) -> Result<(), RegistryError> {
+        let pools = table.pools.clone();
+        self.change(move |records| records.pools = pools).await
+    }
+
+    /// Saves a volume's record. Durable on return.
+    pub(crate) async fn save_volume(&self, volume: &Volume) -> Result<(), RegistryError> {
+        let volume = volume.clone();
+        self.change(move |records| _ = records.volumes.insert(volume.id, volume)).await
+    }
+
+    /// Removes a volume's record.
+    pub(crate) async fn remove_volume(&self, id: VolumeId) -> Result<(), RegistryError> {
+        self.change(move |records| _ = records.volumes.remove(&id)).await
+    }
+
+    /// Stores a change on a blocking thread, so that a busy disk does not delay the restart of a child.
+    async fn change(&self, change: impl FnOnce(&mut Table) + Send + 'static) -> Result<(), RegistryError> {
+        let Self { path, state } = self.clone();
+        let done = tokio::task::spawn_blocking(move || {
+            let mut state = state.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut records = state.records.clone();
+            change(&mut records);
+            maintain_reserve(&path);
+            let (store, reopened) = match state.store.take() {
+                Some(store) => (store, None),
+                None => {
+                    let store = Store::open(&path)?.0;
+                    let found = store.load();
+                    (store, Some(found))
+                }
+            };
+            store.replace(reopened.as_ref().unwrap_or(&state.records), &records)?;
+            *state = State { store: Some(store), records };
+            Ok(())
+        });
+        // The runtime is shutting down or sled panicked, so the change may not be durable.
+        let lost = |error| RegistryError::Io {
+            action: "write",
+            path: self.path.clone(),
+            source: std::io::Error::other(error),
+        };
+        done.await.map_err(lost)?
+    }
+}
+
+impl Store {
+    fn open(path: &Path) -> Result<(Self, Option<String>), RegistryError> {
         maintain_reserve(path);
         let first = match Self::try_open(path) {
             Ok(registry) => return Ok((registry, None)),
@@ -141,7 +214,7 @@ impl Registry {
 
     /// Loads all records. Records that cannot be decoded are skipped, since the pools are
     /// authoritative.
-    pub(crate) fn load(&self) -> Table {
+    fn load(&self) -> Table {
         let mut table = Table::default();
         for pool in records::<PoolRecord>(&self.pools) {
             table.pools.insert(pool.id, pool);
@@ -152,55 +225,21 @@ impl Registry {
         table
     }
 
-    /// Replaces all pool records with those of `table`.
-    pub(crate) async fn save_pools(&self, table: &Table) -> Result<(), RegistryError> {
-        let records: Vec<PoolRecord> = table.pools.values().cloned().collect();
-        self.change(move |registry| {
-            registry.pools.clear().map_err(registry.failed("write"))?;
-            for pool in &records {
-                registry.put(&registry.pools, pool.id.as_bytes(), pool)?;
-            }
-            Ok(())
-        })
-        .await
-    }
-
-    /// Saves a volume's record. Durable on return.
-    pub(crate) async fn save_volume(&self, volume: &Volume) -> Result<(), RegistryError> {
-        let volume = volume.clone();
-        self.change(move |registry| registry.put(&registry.volumes, volume.id.as_bytes(), &volume)).await
-    }
-
-    /// Removes a volume's record.
-    pub(crate) async fn remove_volume(&self, id: VolumeId) -> Result<(), RegistryError> {
-        self.change(move |registry| {
-            registry.volumes.remove(id.as_bytes()).map_err(registry.failed("write"))?;
-            Ok(())
-        })
-        .await
-    }
-
-    /// Runs `work` and the flush on a blocking thread, so that a busy disk does not delay the
-    /// restart of a child.
-    async fn change<F>(&self, work: F) -> Result<(), RegistryError>
-    where
-        F: FnOnce(&Self) -> Result<(), RegistryError> + Send + 'static,
-    {
-        let registry = self.clone();
-        let done = tokio::task::spawn_blocking(move || {
-            maintain_reserve(&registry.path);
-            work(&registry)?;
-            registry.flush()
-        });
-        match done.await {
-            Ok(result) => result,
-            // The runtime is shutting down or sled panicked, so the change may not be durable.
-            Err(error) => Err(RegistryError::Io {
-                action: "write",
-                path: self.path.clone(),
-                source: std::io::Error::other(error),
-            }),
+    /// Changes the stored records from `old` to `new`, durably.
+    fn replace(&self, old: &Table, new: &Table) -> Result<(), RegistryError> {
+        for id in old.pools.keys().filter(|id| !new.pools.contains_key(id)) {
+            self.pools.remove(id.as_bytes()).map_err(self.failed("write"))?;
         }
+        for id in old.volumes.keys().filter(|id| !new.volumes.contains_key(id)) {
+            self.volumes.remove(id.as_bytes()).map_err(self.failed("write"))?;
+        }
+        for pool in new.pools.values().filter(|pool| old.pools.get(&pool.id) != Some(pool)) {
+            self.put(&self.pools, pool.id.as_bytes(), pool)?;
+        }
+        for volume in new.volumes.values().filter(|volume| old.volumes.get(&volume.id) != Some(volume)) {
+            self.put(&self.volumes, volume.id.as_bytes(), volume)?;
+        }
+        self.flush()
     }
 
     fn put(&self, tree: &sled::Tree, key: &[u8], record: &impl Serialize) -> Result<(), RegistryError> {
@@ -285,6 +324,19 @@ mod tests {
         registry.save_pools(&Table::default()).await.unwrap();
         drop(registry);
         assert_eq!(reopen(&path).await.load(), Table::default());
+    }
+
+    #[tokio::test]
+    async fn the_change_after_a_failed_one_restores_the_other_records() {
+        let temp = tempfile::tempdir().unwrap();
+        let (path, table) = (temp.path().join("registry"), table());
+        let (registry, volume) = (Registry::open(&path).unwrap().0, table.volumes.values().next().unwrap());
+        registry.save_volume(volume).await.unwrap();
+        std::fs::remove_dir_all(&path).unwrap();
+        registry.remove_volume(volume.id).await.unwrap_err();
+        registry.save_pools(&table).await.unwrap();
+        drop(registry);
+        assert_eq!(reopen(&path).await.load(), table);
     }
 
     #[test]

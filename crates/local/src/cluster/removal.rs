@@ -16,7 +16,7 @@ pub(crate) enum DiscardError {
     #[error(transparent)]
     Repair(#[from] RepairError),
     #[error(
-        "{pool} runs no forked, failed or former replica of volume {volume}; to remove a working one, use \
+        "{pool} runs no forked, failed, recovering or former replica of volume {volume}; to remove a working one, use \
          `ballast pool drain` or `ballast volume scale`"
     )]
     NotKept { pool: String, volume: VolumeName },

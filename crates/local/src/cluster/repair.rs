@@ -30,10 +30,11 @@ pub(super) async fn repair_loop(cluster: Arc<Cluster>) {
         let (scans, table) = (cluster.scan().await, cluster.table());
         for volume in table.served() {
             let Some(observed) = Observed::new(volume, &scans) else { continue };
-            let progress = match observed.decide(&table, cluster.threshold_percent) {
-                Decision::Report(progress) if observed.volume == *volume && observed.strays().is_empty() => {
-                    Ok(progress)
-                }
+            let decision = observed.decide(&table, cluster.threshold_percent);
+            let is_recorded = observed.volume == *volume
+                && (volume.repair.wanted.is_none() || observed.count_to_record(&decision).is_some());
+            let progress = match decision {
+                Decision::Report(progress) if is_recorded && observed.strays().is_empty() => Ok(progress),
                 _ => cluster.advance(&volume.name).await,
             };
             // A move's new replica is briefly out of contact, which counts as blocked.
@@ -120,15 +121,18 @@ impl Cluster {
         let Some(mut observed) = Observed::new(&volume, &scans) else {
             return Ok(RepairProgress::Blocked(RepairError::NoQuorum(name.clone()).to_string()));
         };
-        // Recorded before the first change, because the number of voters varies on the way.
-        observed.volume.repair.wanted = Some(observed.wanted());
+        let decision = observed.decide(&self.table(), self.threshold_percent);
+        observed.volume.repair.wanted = observed.count_to_record(&decision);
         if observed.volume != volume {
             self.save(observed.volume.clone()).await?;
             self.push_volumes_or_retry().await;
         }
+        // A second replica is added first, because a stray may be the only other copy until that is filled.
+        let adds_second =
+            matches!(decision, Decision::Apply(Change::Add(_))) && observed.volume.replicas().count() == 1;
         // A stray that has to be kept must not hold up a repair.
-        let retirement = self.retire_strays(&observed).await;
-        Ok(match (retirement, observed.decide(&self.table(), self.threshold_percent)) {
+        let retirement = if adds_second { None } else { self.retire_strays(&observed).await };
+        Ok(match (retirement, decision) {
             (Some(Ok(done)), _) => progress_of(name, Ok(done)),
             (_, Decision::Apply(change)) => progress_of(name, self.apply(&observed, change).await),
             (_, Decision::Report(progress @ RepairProgress::Working(_))) | (None, Decision::Report(progress)) => {

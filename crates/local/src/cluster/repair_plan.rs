@@ -99,6 +99,17 @@ impl<'a> Observed<'a> {
         self.volume.wanted(Some(&self.group))
     }
 
+    /// The replica count to record, given the volume's progress. The voters vary during a change, so it is needed then.
+    /// Afterwards it is not kept, because an old copy of the registry would scale the volume back to it.
+    pub(super) fn count_to_record(&self, decision: &Decision) -> Option<usize> {
+        let is_reached = matches!(decision, Decision::Report(RepairProgress::Done { .. }))
+            && self.volume.repair.moving.is_none()
+            && !self.group.changing
+            && self.volume.replicas().all(|member| self.group.is_voter(member.replica.0))
+            && self.volume.replicas().count() == self.wanted();
+        (!is_reached).then(|| self.wanted())
+    }
+
     /// Whether a member may have the only good copy of a block.
     pub(super) fn is_damaged(&self) -> bool {
         is_damaged(self.statuses().filter(|status| self.group.member(status.replica).is_some()))

@@ -206,9 +206,7 @@ impl Cluster {
         replicas: Option<usize>,
     ) -> Result<bool, VolumeError> {
         let _change = self.changes.lock().await;
-        if let Some(known) = self.table.borrow().by_name(&name) {
-            return Err(VolumeError::Exists { name, bytes: known.blocks.saturating_mul(BLOCK_SIZE as u64) });
-        }
+        self.check_name_is_free(&name)?;
         if let Some(wanted) = replicas {
             if !(1..=MAX_REPLICAS).contains(&wanted) {
                 return Err(RepairError::Count(wanted).into());
@@ -272,14 +270,16 @@ impl Cluster {
                         .filter(|replica| !matches!(replica.role(), ReplicaRole::Failed | ReplicaRole::Forked))?,
                 ))
             });
-            let (mut holders, others): (Vec<_>, Vec<_>) = running
-                .partition(|(_, replica)| replica.snapshots.iter().any(|held| held.snapshot.as_ref() == id.as_bytes()));
+            // A replica that is being rebuilt lists a snapshot without a size until it has received that.
+            let is_held = |held: &SnapshotStatus| held.snapshot.as_ref() == id.as_bytes() && held.blocks > 0;
+            let (mut holders, others): (Vec<_>, Vec<_>) =
+                running.partition(|(_, replica)| replica.snapshots.iter().any(is_held));
             if others.is_empty() || tokio::time::Instant::now() >= deadline {
                 // A clone with fewer replicas takes the first ones.
                 let table = self.table();
                 holders.sort_by_key(|(member, replica)| (replica.damaged_blocks, table.is_draining(member.pool)));
                 let mut held = holders.iter().flat_map(|(_, replica)| &replica.snapshots);
-                let Some(snapshot) = held.find(|held| held.snapshot.as_ref() == id.as_bytes()) else {
+                let Some(snapshot) = held.find(|held| is_held(held)) else {
                     return Err(SnapshotError::Unavailable(volume.name.clone()).into());
                 };
                 return Ok((holders.iter().map(|(member, _)| *member).collect(), snapshot.blocks));

@@ -7,7 +7,7 @@ use ballast_api::control::{self, DeviceStatus, PoolStatus, TargetStatus, TargetV
 use ballast_api::{PoolId, VolumeId};
 use ballast_planner::internal::verdict::{PoolVerdict, judge_pool};
 
-use super::duplicates::refusal;
+use super::duplicates::{is_outdated, refusal};
 use super::health::{Response, volume_report};
 use super::leader::{leader_among, replicas_in};
 use super::model::{Table, Volume};
@@ -79,8 +79,14 @@ impl Cluster {
             .and_then(Response::received)
             .map(|status| status.portal.clone())
             .filter(|portal| !portal.is_empty());
-        let describe =
-            |(node, response): (&Node, _)| node_report(node, response, &table, starting.contains(&&node.name));
+        let outdated = pools.iter().filter(|(_, response)| response.received().is_some_and(is_outdated));
+        let outdated = Vec::from_iter(outdated.map(|(node, _)| &node.name));
+        let describe = |(node, response): (&Node, _)| {
+            let refusal = node.original().map(|original| {
+                refusal(&node.name, &original, outdated.contains(&&original) && !outdated.contains(&&node.name))
+            });
+            node_report(node, response, &table, starting.contains(&&node.name), refusal)
+        };
         let report = StatusReport {
             portal: portal.unwrap_or_else(|| self.portal.to_string()),
             data_dir: self.dir.root().display().to_string(),
@@ -148,13 +154,19 @@ fn process_report(node: &Node) -> ProcessReport {
     }
 }
 
-fn node_report(node: &Node, response: Response<PoolStatus>, table: &Table, is_starting: bool) -> PoolReport {
+fn node_report(
+    node: &Node,
+    response: Response<PoolStatus>,
+    table: &Table,
+    is_starting: bool,
+    refusal: Option<String>,
+) -> PoolReport {
     let is_unlisted = |replica: &control::ReplicaStatus| {
         VolumeId::from_slice(&replica.volume).is_ok_and(|id| !table.volumes.contains_key(&id))
     };
     let draining = table.pool_named(&node.name).is_some_and(|pool| pool.draining);
-    let (state, detail) = match (response, node.original()) {
-        (_, Some(original)) => (PoolState::Offline, refusal(&node.name, &original)),
+    let (state, detail) = match (response, refusal) {
+        (_, Some(refusal)) => (PoolState::Offline, refusal),
         (Response::Received(status), _) if is_starting && status.replicas.iter().any(is_unlisted) => {
             (PoolState::Unknown, "starting; its volumes are not listed yet".to_owned())
         }

@@ -69,6 +69,17 @@ async fn a_pool_is_not_online_before_its_volumes_are_listed() {
 }
 
 #[tokio::test]
+async fn no_name_is_given_out_while_a_pool_that_may_have_it_is_unknown() {
+    let fixture = Fixture::new();
+    let mut session = fixture.up(&[0, 1, 3]).await;
+    let refused = session.create("demo", 1).await;
+    assert!(matches!(refused, Err(VolumeError::Placement(PlacementError::NameInDoubt { .. }))), "{refused:?}");
+    session.start(&fixture, 2).await;
+    session.kill(2).await;
+    session.create("demo", 1).await.unwrap();
+}
+
+#[tokio::test]
 async fn a_failed_creation_leaves_no_replica_or_record() {
     let fixture = Fixture::new();
     let session = fixture.all_up().await;

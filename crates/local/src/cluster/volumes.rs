@@ -44,11 +44,21 @@ impl Cluster {
         self.provision(self.plan_volume(new).await?, frontend).await
     }
 
+    /// Fails unless no pool can have a volume of this name. The caller holds the change lock.
+    pub(super) fn check_name_is_free(&self, name: &VolumeName) -> Result<(), VolumeError> {
+        let name = name.clone();
+        if let Some(known) = self.table.borrow().by_name(&name) {
+            return Err(VolumeError::Exists { name, bytes: known.blocks.saturating_mul(BLOCK_SIZE as u64) });
+        }
+        match self.unidentified_pool() {
+            Some(pool) => Err(PlacementError::NameInDoubt { pool: pool.to_owned(), name }.into()),
+            None => Ok(()),
+        }
+    }
+
     /// Checks a new volume and chooses its pools. The caller holds the change lock.
     pub(super) async fn plan_volume(&self, new: NewVolume) -> Result<Volume, VolumeError> {
-        if let Some(known) = self.table.borrow().by_name(&new.name) {
-            return Err(VolumeError::Exists { name: new.name, bytes: known.blocks.saturating_mul(BLOCK_SIZE as u64) });
-        }
+        self.check_name_is_free(&new.name)?;
         if new.bytes == 0 || new.bytes > MAX_BYTES {
             return Err(VolumeError::Size(new.bytes));
         }

@@ -136,16 +136,30 @@ pub async fn check_portals(target: &TargetOptions) -> Result<(), UpError> {
         if target.standby.is_some() && portal.ip().is_unspecified() {
             return Err(UpError::AnyAddress(*portal));
         }
-        check_portal(*portal).await?;
+        if portal.port() == 0 {
+            return Err(UpError::PortalPort(*portal));
+        }
+    }
+    for portals in [target.portals.as_slice(), target.standby.as_slice()] {
+        check_free(portals).await.map_err(|(portal, source)| UpError::Portal { portal, source })?;
     }
     Ok(())
 }
 
-async fn check_portal(portal: SocketAddr) -> Result<(), UpError> {
-    if portal.port() == 0 {
-        return Err(UpError::PortalPort(portal));
+/// Checks the portals that one target has for one protocol. It starts if the machine has any of their addresses.
+async fn check_free(portals: &[SocketAddr]) -> Result<(), (SocketAddr, io::Error)> {
+    let mut absent = Vec::new();
+    for portal in portals {
+        match wait_until_free(*portal).await {
+            Ok(()) => {}
+            Err(error) if error.kind() == io::ErrorKind::AddrNotAvailable && absent.len() + 1 < portals.len() => {
+                absent.push(portal);
+            }
+            Err(error) => return Err((*portal, error)),
+        }
     }
-    wait_until_free(portal).await.map_err(|source| UpError::Portal { portal, source })
+    absent.iter().for_each(|portal| tracing::warn!("portal {portal} works only once this machine has its address"));
+    Ok(())
 }
 
 async fn wait_until_free(portal: SocketAddr) -> io::Result<()> {

@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 
 use ballast_api::Frontend;
 
-use super::wait_until_free;
+use super::check_free;
 use crate::supervisor::{STANDBY, TARGET, TargetOptions};
 
 /// By default NVMe/TCP is off, and takes no port.
@@ -54,8 +54,10 @@ impl NvmeOptions {
             if portal.port() == 0 || taken.contains(&portal) {
                 return Err(NvmeError::Port(portal));
             }
-            wait_until_free(portal).await.map_err(|error| NvmeError::Listen(portal, error))?;
             taken.push(portal);
+        }
+        for portals in [self.portals.as_slice(), self.standby.as_slice()] {
+            check_free(portals).await.map_err(|(portal, error)| NvmeError::Listen(portal, error))?;
         }
         Ok(())
     }

@@ -36,6 +36,10 @@ pub enum ExportError {
     /// A rebuild was interrupted.
     #[error("this replica is half rebuilt and mixes old and new blocks; use another pool, or --skip-damaged")]
     HalfRebuilt,
+    /// An import, restore, standby or revert was writing the volume.
+    #[doc(hidden)]
+    #[error("the volume is incomplete, because an import, a restore, a standby or a revert was writing it")]
+    Incomplete,
     /// The last log entries cannot be applied.
     #[error("cannot apply the end of the replica's log: {0}")]
     Log(io::Error),
@@ -98,11 +102,21 @@ impl StoppedReplica {
         (!self.0.is_consistent()).then(|| BlockCount(self.0.first_unreached().min(blocks.0)).bytes()..blocks.bytes())
     }
 
+    /// Whether the applied log marks the contents as a mixture.
+    #[doc(hidden)]
+    pub async fn is_incomplete(&self) -> bool {
+        // A rebuild or a failure of the log is reported by itself.
+        !self.0.is_rebuilding() && StateMachine::open(self.0.clone()).await.is_ok_and(|it| it.view().is_incomplete())
+    }
+
     /// Writes the volume to an empty file, leaving holes for zeroes. With `skip_damaged`, unreadable
     /// blocks become holes too, and their byte ranges are returned.
     pub async fn write_image(&self, image: &File, skip_damaged: bool) -> Result<Vec<Range<u64>>, ExportError> {
         if !skip_damaged && !self.0.is_consistent() {
             return Err(ExportError::HalfRebuilt);
+        }
+        if !skip_damaged && self.is_incomplete().await {
+            return Err(ExportError::Incomplete);
         }
         let mut damaged: Vec<Range<u64>> = Vec::new();
         for range in self.0.populated_ranges().await? {
