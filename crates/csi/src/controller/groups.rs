@@ -13,7 +13,7 @@ use super::cluster::{Cluster, no_volume};
 use super::instant::{self, Plan};
 use super::records::{SnapshotRecord, Snapshots, check_snapshot_name, read_or_empty};
 use super::snapshot_options::{self, Class, GROUP_SNAPSHOT};
-use super::{delete, snapshots};
+use super::{delete, snapshots, unrecorded};
 use crate::capability::{missing, required};
 use crate::proto::{CreateVolumeGroupSnapshotRequest, VolumeGroupSnapshot};
 
@@ -81,8 +81,13 @@ pub(super) async fn delete(cluster: &Cluster, id: &str, snapshot_ids: &[String])
         snapshots::check_unused(cluster, volume, id, record.id).await?;
     }
     for volume in volumes {
-        if members.contains_key(volume) {
-            snapshots::remove(cluster, volume, id).await?;
+        match members.get(volume) {
+            // The members' own contents may still exist, so only one that names the handle counts.
+            Some(record) if unrecorded::imported(cluster, volume).await?.contains(id) => {
+                snapshots::ungroup(cluster, volume, record.id).await?;
+            }
+            Some(_) => snapshots::remove(cluster, volume, id).await?,
+            None => {}
         }
         delete::collect(cluster, volume).await?;
     }

@@ -13,6 +13,7 @@ use kube::ResourceExt as _;
 use tonic::{Code, Status};
 
 use super::cluster::{Cluster, no_volume};
+use super::keep;
 use super::pools::{self, Demand};
 use super::records::is_live;
 use crate::capability::required;
@@ -42,7 +43,9 @@ pub(super) async fn modify(cluster: &Cluster, request: &ControllerModifyVolumeRe
         }
         Ok(())
     };
-    cluster.update(name, apply).await
+    cluster.update(name, apply).await?;
+    // The class may have set `keepDeleted`, and a running application causes no further attachment.
+    keep::refresh_labels(cluster, &cluster.live(name).await?).await
 }
 
 /// Otherwise the replica that is removed may have the only good copy of a block.

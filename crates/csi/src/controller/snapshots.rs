@@ -3,7 +3,7 @@
 //! The caller of a function that changes a snapshot holds the volume's lock.
 
 use ballast_api::control::snapshot_request::Action;
-use ballast_api::control::{SnapshotAtRequest, SnapshotRequest};
+use ballast_api::control::{SnapshotAtRequest, SnapshotRequest, SnapshotStatus};
 use ballast_api::k8s::CStorVolume;
 use ballast_api::k8s::labels::REVERT_WRITING;
 use ballast_api::k8s::records::{Origin, Record};
@@ -134,16 +134,19 @@ pub(super) async fn look_up(
     name: &str,
     id: SnapshotId,
 ) -> Result<Taken, Status> {
+    Ok(taken(&listed(cluster, object, name, id).await?))
+}
+
+fn taken(held: &SnapshotStatus) -> Taken {
+    Taken { bytes: (held.blocks * BLOCK_SIZE as u64).cast_signed(), unix_ms: held.taken_ms.cast_signed(), used: true }
+}
+
+async fn listed(cluster: &Cluster, object: &CStorVolume, name: &str, id: SnapshotId) -> Result<SnapshotStatus, Status> {
     let (leader, volume, id) = (cluster.leader(object).await?, volume_id(object)?, id.to_bytes());
     let replicas = cluster.data_plane.pool_status(&leader).await?.replicas;
     let own = replicas.into_iter().filter(|replica| replica.volume == volume.to_bytes());
     let held = own.flat_map(|replica| replica.snapshots).find(|held| held.snapshot == id && held.blocks > 0);
-    let held = held.ok_or_else(|| Status::unavailable(format!("the leader does not list snapshot {name:?} yet")))?;
-    Ok(Taken {
-        bytes: (held.blocks * BLOCK_SIZE as u64).cast_signed(),
-        unix_ms: held.taken_ms.cast_signed(),
-        used: true,
-    })
+    held.ok_or_else(|| Status::unavailable(format!("the leader does not list snapshot {name:?} yet")))
 }
 
 /// Marks a snapshot that the pools have taken as ready.
@@ -155,11 +158,17 @@ pub(super) async fn finish(
 ) -> Result<Taken, Status> {
     let taken = retry(|| async {
         let object = existing(cluster, source).await?;
-        let taken = look_up(cluster, &object, name, record.id).await?;
+        let held = listed(cluster, &object, name, record.id).await?;
         // Read after the snapshot was taken: a volume that is unused now was unused then. That does not hold
         // for a past second, because an administrator can reset the record to erase a volume.
-        let used = record.second.is_some() || Content::of(&object) == Content::Used;
-        Ok(Taken { used, ..taken })
+        let used = match Content::of(&object) {
+            _ if record.second.is_some() => true,
+            // A blank volume has no blocks, so the record comes from an older copy of the object.
+            Content::Blank => held.mapped_blocks > 0,
+            Content::Formatting => false,
+            Content::Used => true,
+        };
+        Ok(Taken { used, ..taken(&held) })
     })
     .await?;
     let ready = |record: &mut SnapshotRecord, _: &CStorVolume| match record.state {
@@ -170,6 +179,15 @@ pub(super) async fn finish(
         }
     };
     edit(cluster, source, record.id, ready).await.map(|()| taken)
+}
+
+/// Makes a member of a group an ordinary snapshot.
+pub(super) async fn ungroup(cluster: &Cluster, source: &str, id: SnapshotId) -> Result<(), Status> {
+    let leave = |record: &mut SnapshotRecord, _: &CStorVolume| {
+        record.group = None;
+        Ok(())
+    };
+    edit(cluster, source, id, leave).await
 }
 
 /// Does nothing if there is no such snapshot.

@@ -18,6 +18,19 @@ const PAGE: u32 = 500;
 
 /// The names of the volume's snapshots that have a VolumeSnapshotContent which is not being deleted.
 pub(super) async fn wanted(cluster: &Cluster, volume: &str) -> Result<BTreeSet<String>, Status> {
+    wanted_by(cluster, volume, |_| true).await
+}
+
+/// Those of [`wanted`] whose content an administrator has created for an existing snapshot.
+pub(super) async fn imported(cluster: &Cluster, volume: &str) -> Result<BTreeSet<String>, Status> {
+    wanted_by(cluster, volume, |content| content.data["spec"]["source"]["snapshotHandle"].is_string()).await
+}
+
+async fn wanted_by(
+    cluster: &Cluster,
+    volume: &str,
+    counts: fn(&DynamicObject) -> bool,
+) -> Result<BTreeSet<String>, Status> {
     let kind = ApiResource::from_gvk(&GroupVersionKind::gvk("snapshot.storage.k8s.io", "v1", "VolumeSnapshotContent"));
     let contents: Api<DynamicObject> = Api::all_with(cluster.client.clone(), &kind);
     let (mut params, mut names) = (ListParams::default().limit(PAGE), BTreeSet::new());
@@ -28,7 +41,9 @@ pub(super) async fn wanted(cluster: &Cluster, volume: &str) -> Result<BTreeSet<S
             return Ok(names);
         }
         let page = page.map_err(api_error)?;
-        for content in page.items.iter().filter(|content| content.metadata.deletion_timestamp.is_none()) {
+        for content in
+            page.items.iter().filter(|content| content.metadata.deletion_timestamp.is_none() && counts(content))
+        {
             let handle = content.data["status"]["snapshotHandle"].as_str().and_then(split_snapshot_handle);
             names.extend(handle.filter(|(source, _)| *source == volume).map(|(_, name)| name.to_owned()));
         }

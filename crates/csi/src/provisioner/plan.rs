@@ -12,6 +12,7 @@
 use ballast_api::k8s::CStorVolume;
 use ballast_api::k8s::labels::STS_TARGET_AFFINITY;
 use ballast_api::k8s::records::{ADOPT, AllowedTopologies, Record as _};
+use ballast_kubeutil::internal::reclaim::BOUND_TO;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use k8s_openapi::api::storage::v1::StorageClass;
 use kube::ResourceExt as _;
@@ -145,7 +146,13 @@ fn plan_unclaimed_volume(volume: &CStorVolume, options: &Options) -> Step {
     let known = objects::is_managed(volume, options) && objects::claim_of(volume).is_some();
     // An adopted volume may have come back without its PersistentVolume.
     let is_adopted = volume.annotations().contains_key(ADOPT);
-    if deleting || !known || is_adopted || objects::is_retained(volume) { Step::Nothing } else { Step::DeleteOrphan }
+    // Its PersistentVolume was removed by force, and may have been bound to another PVC, which is Lost now.
+    let was_bound = volume.annotations().contains_key(BOUND_TO);
+    if deleting || !known || is_adopted || was_bound || objects::is_retained(volume) {
+        Step::Nothing
+    } else {
+        Step::DeleteOrphan
+    }
 }
 
 fn plan_persistent_volume(name: &str, pv: &PersistentVolume, volume: Option<&CStorVolume>, options: &Options) -> Step {
@@ -362,9 +369,11 @@ mod tests {
         assert_eq!(step(&view(None, Some(volume()), None)), Step::DeleteOrphan);
         assert_eq!(step(&view(None, Some(retained(formed())), None)), Step::Nothing);
         assert_eq!(step(&view(None, Some(deleting(formed())), None)), Step::Nothing);
-        let mut adopted = formed();
-        adopted.annotations_mut().insert(ADOPT.to_owned(), String::from("id"));
-        assert_eq!(step(&view(None, Some(adopted), None)), Step::Nothing);
+        for key in [ADOPT, BOUND_TO] {
+            let mut marked = formed();
+            marked.annotations_mut().insert(key.to_owned(), String::from("id"));
+            assert_eq!(step(&view(None, Some(marked), None)), Step::Nothing, "{key}");
+        }
         let mut foreign = formed();
         foreign.labels_mut().clear();
         assert_eq!(step(&view(None, Some(foreign), None)), Step::Nothing);

@@ -21,7 +21,7 @@ use super::objects::name;
 /// Says whether the volume may be formatted. Without it, it never is.
 const CONTENT: &str = "openebs.io/content";
 const ENCRYPTED: &str = "openebs.io/encrypted";
-const SNAPSHOTS: &str = "openebs.io/snapshots";
+pub(super) const SNAPSHOTS: &str = "openebs.io/snapshots";
 const NFS_RECORDS: [&str; 2] = ["openebs.io/nfs-clients", "openebs.io/nfs-server"];
 
 /// What the cluster and the user add to a record.

@@ -3,6 +3,7 @@
 use ballast_api::k8s::internal::orphan::{Found, Orphan, needs_its_volume};
 use ballast_api::k8s::records::volume_id;
 use ballast_api::k8s::{CStorPool, CStorVolume, labels};
+use ballast_kubeutil::internal::reclaim::is_bound;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use k8s_openapi::api::storage::v1::{StorageClass, VolumeAttachment};
 use kube::ResourceExt as _;
@@ -12,6 +13,7 @@ use tokio::time::sleep;
 use super::Run;
 use super::objects::{name, rank};
 use super::plan::{self, Facts};
+use super::snapshot_names;
 use crate::error::Error;
 use crate::mover::cluster::{POLL, unless, volume_name};
 
@@ -73,6 +75,7 @@ impl Run<'_> {
             ));
             objects.retain(|(own, _)| *own != volume);
         }
+        snapshot_names::give_to_newest(&mut objects);
         // A standby would create the PVCs that its group still lacks.
         objects.sort_by_key(|(_, object)| rank(object));
         let mut failed = Vec::new();
@@ -115,9 +118,14 @@ impl Run<'_> {
             }
             _ => {}
         }
-        let own = persistent.iter().find(|one| volume_name(one) == Some(&found.name));
-        let is_own =
-            |name: &String| own.is_some_and(|own| own.name_any() == *name) || *name == format!("{}-nfs", found.name);
+        let surviving = persistent.iter().filter(|one| volume_name(one) == Some(&found.name));
+        let own = surviving.clone().min_by_key(|one| !is_bound(one));
+        // An attachment outlives a PersistentVolume that was removed by force.
+        let is_own = |wanted: &String| {
+            surviving.clone().any(|one| one.name_any() == *wanted)
+                || orphan.all("PersistentVolume").any(|described| name(described) == wanted)
+                || [found.name.clone(), format!("{}-nfs", found.name)].contains(wanted)
+        };
         let attached =
             attachments.iter().filter(|one| one.spec.source.persistent_volume_name.as_ref().is_some_and(is_own));
         let class = self.args.class.clone().or_else(|| own?.spec.as_ref()?.storage_class_name.clone());
@@ -147,18 +155,22 @@ impl Run<'_> {
         Ok(objects)
     }
 
-    /// Leaves out the snapshots whose objects have survived, or whose names are taken.
+    /// Leaves out the snapshots whose objects have survived, and renames those whose names are taken.
     async fn keep_missing_snapshots(&self, objects: &mut Vec<Value>) -> Result<(), Error> {
         let mut returning = Vec::new();
         for content in objects.clone().iter().filter(|object| object["kind"] == "VolumeSnapshotContent") {
             let snapshot = json!({"kind": "VolumeSnapshot", "metadata": content["spec"]["volumeSnapshotRef"]});
-            let is_bound =
+            let is_in_use =
                 self.existing(content).await?.is_some_and(|old| old["spec"]["volumeSnapshotRef"]["uid"].is_string());
-            if is_bound || self.existing(&snapshot).await?.is_some() {
+            let holder = self.existing(&snapshot).await?;
+            if is_in_use || holder.as_ref().is_some_and(|holder| snapshot_names::is_for(holder, content)) {
                 objects.retain(|one| {
                     one != content && one["spec"]["source"]["volumeSnapshotContentName"] != name(content)
                 });
             } else {
+                if holder.is_some() {
+                    snapshot_names::use_name_of_content(objects.iter_mut(), name(content));
+                }
                 let handle =
                     content["spec"]["source"]["snapshotHandle"].as_str().and_then(|handle| handle.split_once('@'));
                 returning.extend(handle.map(|(_, snapshot)| snapshot.to_owned()));

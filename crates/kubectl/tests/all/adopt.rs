@@ -12,7 +12,7 @@ use ballast_apisim::{ApiSim, Fault};
 use ballast_kubectl::{Adopt, Options};
 use clap::Parser;
 use k8s_openapi::api::core::v1::{ConfigMap, PersistentVolume, PersistentVolumeClaim};
-use k8s_openapi::api::storage::v1::StorageClass;
+use k8s_openapi::api::storage::v1::{StorageClass, VolumeAttachment};
 use kube::ResourceExt as _;
 use serde_json::{Value, from_value, json};
 use tokio::time::timeout;
@@ -103,6 +103,15 @@ async fn an_adoption_continues_after_a_kill_at_each_write_and_trusts_nothing_sta
         assert_eq!((json!(volume.annotations()), &*volume.spec.capacity), (annotations, "4096"));
         assert_eq!(sim.snapshot(&["secrets"]).len(), 0);
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_attachment_that_has_outlived_its_persistent_volume_stays() {
+    let sim = orphaned(&description());
+    let spec = json!({"attacher": DRIVER, "nodeName": "node1", "source": {"persistentVolumeName": "pvc-1"}});
+    sim.insert::<VolumeAttachment>(&from_value(json!({"metadata": {"name": "csi-1"}, "spec": spec})).unwrap()).unwrap();
+    run(&sim, "").await;
+    assert!(volume(&sim).unwrap().annotations()["openebs.io/attachments"].contains("node1"));
 }
 
 #[tokio::test(start_paused = true)]

@@ -196,7 +196,10 @@ impl Stores {
     /// The PersistentVolumes of a volume, whether they use the CSI driver or Kubernetes' iSCSI plugin.
     pub(crate) fn persistent_volumes_for(&self, volume: &str) -> Vec<Arc<PersistentVolume>> {
         let in_tree = unpack(&self.indexes.persistent_by_iqn.get(&self.persistent_volumes, volume));
-        [self.persistent_volumes_with(volume), in_tree].concat()
+        let mut all = [self.persistent_volumes_with(volume), in_tree].concat();
+        // A released one may be left from an earlier PVC.
+        all.sort_by_key(|one| (!ballast_kubeutil::internal::reclaim::is_bound(one), one.metadata.name.clone()));
+        all
     }
 
     /// The PersistentVolumes that refer to a PVC, released ones included.

@@ -56,6 +56,14 @@ pub(crate) async fn reconcile(claim: Arc<StoragePoolClaim>, context: Arc<Context
     let mut pools: Vec<CStorPool> = context.pools.state().iter().map(|pool| CStorPool::clone(pool)).collect();
     // Update the budget first: node drains depend on it even if the claim is invalid.
     protect(&claim, &pools, &context).await;
+    // Earlier releases made the claim their owner. A deletion in the foreground would then stop them all, used or not.
+    if pools
+        .iter()
+        .flat_map(|pool| pool.owner_references())
+        .any(|owner| Some(&owner.uid) == claim.metadata.uid.as_ref())
+    {
+        lost::disown(all.clone(), &ListParams::default(), &*claim).await?;
+    }
     let mut devices: Vec<BlockDevice> = context.devices.state().into_iter().map(Arc::unwrap_or_clone).collect();
     let model = claim.annotations().get(foreign::MODEL).filter(|_| chooses_disks(&claim));
     devices.retain(|device| model.is_none_or(|model| foreign::has_model(device, model)));

@@ -111,7 +111,6 @@ pub fn pool(claim: &StoragePoolClaim, pick: &Pick, name: &str) -> CStorPool {
         (labels::BALLAST_VERSION, env!("CARGO_PKG_VERSION")),
     ]));
     pool.metadata.finalizers = Some(vec![labels::POOL_FINALIZER.to_owned()]);
-    pool.metadata.owner_references = Some(vec![owner_reference(claim)]);
     if let Some(cluster) = claim.labels().get(labels::POOL_CLUSTER) {
         pool.labels_mut().insert(labels::POOL_CLUSTER.to_owned(), cluster.clone());
     }

@@ -12,7 +12,7 @@ use ballast_api::k8s::records::{SALVAGE_CONFIRM, SALVAGE_FROM, SALVAGE_REPORTED}
 use ballast_api::k8s::standby::STANDBY;
 use ballast_api::k8s::{CStorVolume, VolumeStandby};
 use ballast_api::rewind::{STATUS_ANNOTATION, Window};
-use ballast_kubeutil::internal::reclaim::BOUND_TO;
+use ballast_kubeutil::internal::reclaim::{BOUND_CLAIM, BOUND_TO};
 use futures_util::{StreamExt as _, future, stream};
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::api::{ApiResource, DynamicObject, GroupVersionKind, ListParams};
@@ -40,7 +40,8 @@ const MAX_BYTES: usize = 250 << 10;
 const SNAPSHOT_GROUP: &str = "snapshot.storage.k8s.io";
 
 /// The annotations of a CStorVolume that change often, or that are requests which must not return.
-const TRANSIENT: [&str; 10] = [
+const TRANSIENT: [&str; 11] = [
+    BOUND_CLAIM,
     BOUND_TO,
     STATUS_ANNOTATION,
     TARGET_STOPPED,
@@ -161,9 +162,7 @@ pub(super) async fn next(volume: &CStorVolume, old: Orphan, context: &Context) -
     let mut own = CStorVolume::clone(volume);
     own.annotations_mut().retain(|key, _| !TRANSIENT.contains(&key.as_str()));
     let mut objects = vec![portable(&own)];
-    let mut all = context.persistent_volumes_for(&volume.name_any());
-    all.sort_by_key(|one| (one.status.as_ref().is_none_or(|s| s.phase.as_deref() != Some("Bound")), one.name_any()));
-    match all.first() {
+    match context.persistent_volumes_for(&volume.name_any()).first() {
         Some(persistent) => objects.push(portable(&**persistent)),
         None => objects.extend(old.all("PersistentVolume").cloned()),
     }

@@ -7,6 +7,7 @@ use ballast_api::k8s::backup::RESTORING;
 use ballast_api::k8s::records::{REQUIRE_ATTACHMENT, Record as _, is_set};
 use ballast_api::k8s::standby::STANDBY;
 use ballast_api::k8s::{CStorVolume, labels};
+use ballast_kubeutil::internal::reclaim;
 use ballast_planner::view::{Replica, View};
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::batch::v1::Job;
@@ -55,19 +56,21 @@ pub(super) fn is_standby(volume: &CStorVolume) -> bool {
     volume.annotations().contains_key(RESTORING) && volume.labels().contains_key(STANDBY)
 }
 
-/// The namespace and name of the volume's PVC. The annotations name only the one that it was created for.
+/// The namespace and name of the volume's PVC. Without a PersistentVolume, it is the last that was bound, or else
+/// the one that the volume was created for.
 pub(super) fn claim_of(volume: &CStorVolume, context: &Context) -> Option<(String, String)> {
     let persistent = context.persistent_volumes_for(&volume.name_any());
     let bound = persistent.iter().find_map(|persistent| persistent.spec.as_ref()?.claim_ref.clone());
     let noted = |key| volume.annotations().get(key).cloned();
     let noted = || noted(labels::PVC_NAMESPACE).zip(noted(labels::PERSISTENT_VOLUME_CLAIM));
-    bound.and_then(|claim| claim.namespace.zip(claim.name)).or_else(noted)
+    let last = volume.annotations().get(reclaim::BOUND_CLAIM).and_then(|claim| claim.split_once('/'));
+    let last = last.map(|(namespace, name)| (namespace.to_owned(), name.to_owned()));
+    bound.and_then(|claim| claim.namespace.zip(claim.name)).or(last).or_else(noted)
 }
 
 /// Whether one of the volume's PersistentVolumes is bound.
 pub(super) fn is_bound(volume: &CStorVolume, context: &Context) -> bool {
-    let all = context.persistent_volumes_for(&volume.name_any());
-    all.iter().any(|one| one.status.as_ref().is_some_and(|status| status.phase.as_deref() == Some("Bound")))
+    context.persistent_volumes_for(&volume.name_any()).iter().any(|one| reclaim::is_bound(one))
 }
 
 /// The CSI controller's records of the volume's snapshots, by name. `None` if they are malformed.

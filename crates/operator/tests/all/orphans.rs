@@ -178,7 +178,7 @@ async fn a_request_to_delete_a_working_replica_is_withdrawn() {
 async fn a_lost_persistent_volume_is_reported_and_can_be_adopted() {
     let (cluster, operator) = bound("Delete").await;
     annotate(&cluster, labels::PVC_NAMESPACE, "shop");
-    annotate(&cluster, labels::PERSISTENT_VOLUME_CLAIM, "db");
+    annotate(&cluster, labels::PERSISTENT_VOLUME_CLAIM, "its-first-name");
     cluster.sim.delete::<PersistentVolume>("", VOLUME);
     cluster.until("it is reported", |c| c.phase(VOLUME) == "Offline" && c.orphans().len() == 1).await;
     assert_eq!(cluster.orphans()[0].all("PersistentVolume").count(), 1);
@@ -196,5 +196,33 @@ async fn a_deleted_claim_leaves_the_pools_of_an_orphan_alone() {
     sleep(Duration::from_secs(300)).await;
     let pools = cluster.sim.list::<CStorPool>();
     assert!(pools.len() == 3 && pools.iter().all(|pool| pool.metadata.deletion_timestamp.is_none()));
+    operator.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_released_persistent_volume_does_not_hide_the_claim_of_the_bound_one() {
+    let (cluster, operator) = bound("Delete").await;
+    let mut earlier: PersistentVolume = cluster.sim.get("", VOLUME).unwrap();
+    earlier.metadata = kube::api::ObjectMeta { name: Some("earlier".into()), ..Default::default() };
+    earlier.spec.as_mut().unwrap().claim_ref.as_mut().unwrap().name = Some("gone".into());
+    earlier.status.as_mut().unwrap().phase = Some("Released".into());
+    cluster.sim.insert(&earlier).unwrap();
+    sleep(Duration::from_secs(60)).await;
+    cluster.sim.delete::<CStorVolume>(NAMESPACE, VOLUME);
+    cluster.until("the orphan is published", |c| c.orphans().len() == 1).await;
+    assert_eq!(cluster.orphans()[0].all("PersistentVolumeClaim").count(), 1);
+    operator.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_garbage_collector_cannot_delete_the_pools_of_a_claim() {
+    let (cluster, operator) = bound("Delete").await;
+    let is_unowned = |c: &Cluster| c.pools().iter().all(|pool| pool.owner_references().is_empty());
+    assert!(is_unowned(&cluster));
+    // As an earlier release has created it.
+    let owner = kube::Resource::owner_ref(&cluster.sim.get::<StoragePoolClaim>("", "cstor-pool").unwrap(), &());
+    let own = |pool: &mut CStorPool| pool.owner_references_mut().extend(owner.clone());
+    cluster.sim.edit("", &cluster.pools()[0].name_any(), own).unwrap();
+    cluster.until("the reference is removed", is_unowned).await;
     operator.stop().await;
 }

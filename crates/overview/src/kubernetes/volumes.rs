@@ -116,7 +116,9 @@ pub(super) fn assemble(listed: &[objects::Volume], related: &Related, pools: &[P
         .iter()
         .map(|listed| {
             let name = listed.metadata.name.as_str();
-            let bound = persistent.get(name).and_then(|found| found.first().copied());
+            // A released PersistentVolume may be left from an earlier PVC.
+            let own = persistent.get(name).into_iter().flatten().copied();
+            let bound = own.min_by_key(|one| one.status.as_ref().is_none_or(|status| status.phase != "Bound"));
             let mut volume = volume(listed, bound);
             let leader = listed.status.as_ref().and_then(|status| status.leader.as_deref());
             let own_replicas = replicas.get(name).map_or(&[][..], Vec::as_slice);

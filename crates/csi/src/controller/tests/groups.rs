@@ -98,3 +98,27 @@ async fn members_are_restored_separately_and_deleted_only_together() {
     assert_eq!(delete(&handles()).await, Code::FailedPrecondition);
     assert_eq!(list::snapshots(&world.controller(), Default::default()).await.unwrap().entries.len(), 2);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_member_with_a_second_content_outlives_its_group() {
+    use kube::api::{ApiResource, DynamicObject, GroupVersionKind, Patch};
+
+    let world = World::with_two_volumes().await;
+    world.group(&["v", "w"], false).await.unwrap();
+    world.sim.cluster_scoped("snapshot.storage.k8s.io", "volumesnapshotcontents");
+    let kind = ApiResource::from_gvk(&GroupVersionKind::gvk("snapshot.storage.k8s.io", "v1", "VolumeSnapshotContent"));
+    let contents = kube::Api::<DynamicObject>::all_with(world.sim.client("test"), &kind);
+    for (name, source) in [("v", json!({ "snapshotHandle": "v@g" })), ("w", json!({ "volumeHandle": "w" }))] {
+        let content = DynamicObject::new(name, &kind).data(json!({ "spec": { "source": source } }));
+        contents.create(&Default::default(), &content).await.unwrap();
+        let status = Patch::Merge(json!({ "status": { "snapshotHandle": format!("{name}@g") } }));
+        contents.patch_status(name, &Default::default(), &status).await.unwrap();
+    }
+    for _ in 0..2 {
+        groups::delete(&world.controller(), "g", &handles()).await.unwrap();
+        assert_eq!(world.storage.lock().unwrap().names(), ["g"]);
+    }
+    contents.delete("v", &Default::default()).await.unwrap();
+    delete::snapshot(&world.controller(), "v@g").await.unwrap();
+    assert!(world.has_no_snapshot());
+}

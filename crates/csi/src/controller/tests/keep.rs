@@ -148,3 +148,29 @@ async fn a_snapshot_that_an_older_copy_of_its_volume_lacks_keeps_the_volume() {
         _ = contents.delete("content", &Default::default()).await;
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_modification_records_the_claims_labels() {
+    let world = provisioned(Some("Released")).await;
+    let relabel = |claim: &mut PersistentVolumeClaim| _ = claim.labels_mut().insert("app".into(), "new".into());
+    world.sim.edit(NS, "db", relabel).unwrap();
+    let mutable_parameters = [("keepDeleted".into(), "2h".into())].into();
+    let request = ControllerModifyVolumeRequest { volume_id: "v".into(), mutable_parameters };
+    crate::controller::modify::modify(&world.controller(), &request).await.unwrap();
+    delete::volume(&world.controller(), "v").await.unwrap();
+    assert_eq!(Kept::of(&world.volume("v")).unwrap().unwrap().claim.labels()["app"], "new");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_snapshot_with_blocks_is_not_formatted_although_its_volume_is_recorded_as_blank() {
+    let world = provisioned(None).await;
+    for (name, mapped_blocks) in [("empty", 0), ("written", 9)] {
+        world.storage.lock().unwrap().mapped_blocks = mapped_blocks;
+        world.snapshot(name).await.unwrap();
+        let record = crate::controller::snapshots::find(&world.controller(), "v", name).await.unwrap().unwrap();
+        assert_eq!(
+            (Content::of(&world.volume("v")), record.taken().unwrap().used),
+            (Content::Blank, mapped_blocks > 0)
+        );
+    }
+}

@@ -52,6 +52,8 @@ const GIB: i64 = 1 << 30;
 struct Storage {
     /// By name and volume.
     snapshots: BTreeMap<(String, Vec<u8>), SnapshotStatus>,
+    /// Of each new snapshot.
+    mapped_blocks: u64,
     /// The seconds that can become a snapshot.
     history: std::ops::Range<u64>,
     /// The number of each attempt at a group is the time of its snapshots.
@@ -72,6 +74,7 @@ impl Storage {
     fn take(&mut self, volume: &[u8], name: &str, id: &[u8], taken_ms: u64) {
         let (snapshot, name) = (id.to_vec().into(), name.to_owned());
         let new = SnapshotStatus { snapshot, name: name.clone(), blocks: 1 << 18, taken_ms, ..Default::default() };
+        let new = SnapshotStatus { mapped_blocks: self.mapped_blocks, ..new };
         let held = self.snapshots.entry((name, volume.to_vec())).or_insert(new);
         assert_eq!(held.snapshot, id, "a retry used another snapshot id");
     }
