@@ -158,9 +158,15 @@ async fn a_pool_that_does_not_start_does_not_stop_the_others() {
 #[tokio::test]
 async fn a_portal_in_use_is_refused() {
     let taken = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let refused = check_portal(taken.local_addr().unwrap()).await;
+    let check = async |portals: &[SocketAddr]| {
+        check_portals(&TargetOptions { portals: portals.to_vec(), ..options().target }).await
+    };
+    let refused = check(&[taken.local_addr().unwrap()]).await;
     assert!(matches!(refused, Err(UpError::Portal { .. })), "{refused:?}");
-    assert!(matches!(check_portal("127.0.0.1:0".parse().unwrap()).await, Err(UpError::PortalPort(_))));
+    assert!(matches!(check(&["127.0.0.1:0".parse().unwrap()]).await, Err(UpError::PortalPort(_))));
+    // The first is reserved for documentation (RFC 5737), and stands for a network that has lost its address.
+    let free = SocketAddr::from(([127, 0, 0, 2], taken.local_addr().unwrap().port()));
+    check(&["192.0.2.1:3260".parse().unwrap(), free]).await.unwrap();
 }
 
 #[tokio::test]
