@@ -186,15 +186,6 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_nvme_host_with_a_later_namespace_is_both_refused_and_current() {
-        let root = tempfile::tempdir().unwrap();
-        let (records, volume) = (HostRecords::new(root.path(), "db"), VolumeId::random());
-        let route = Route::Nvme { portal: ([10, 0, 0, 2], 4420).into(), namespace: 2 };
-        records.add(1, &Attachment { host: "a".into(), address: [10, 0, 0, 1].into(), volume, route }, false).unwrap();
-        assert_eq!(Vec::from_iter(records.hosts(volume).unwrap().iter().map(|host| host.is_outdated)), [true, false]);
-    }
-
-    #[test]
     fn a_record_is_outdated_by_a_mark_or_by_another_volume_and_stray_files_are_ignored() {
         let root = tempfile::tempdir().unwrap();
         let (records, volume) = (HostRecords::new(&root.path().join("hosts"), "db"), VolumeId::random());
@@ -214,7 +205,7 @@ mod tests {
 
         let route = Route::Nvme { portal: ([10, 0, 0, 2], 4420).into(), namespace: 2 };
         records.add(3, &Attachment { host: "a".into(), address: [10, 0, 0, 1].into(), volume, route }, false).unwrap();
-        assert_eq!(outdated(volume), [true], "the host's I/O to namespace 1 still fails");
+        assert_eq!(outdated(volume), [true, false], "its I/O to namespace 1 still fails, and it can resume the other");
         assert_eq!(records.readmit(volume, "a").unwrap(), 1);
     }
 }
