@@ -90,7 +90,7 @@ pub(crate) fn a_forked_replica_is_discarded_only_on_request() -> TestResult {
     refused(ballast(&cluster, "volume repair v"), "salvage from it, or discard it")?;
     refused(ballast(&cluster, "volume verify v"), "not every replica was checked")?;
     refused(ballast(&cluster, "volume discard-replica v --pool pool-2"), "--yes")?;
-    refused(ballast(&cluster, "volume discard-replica v --pool pool-0 --yes"), "no forked, failed or former replica")?;
+    refused(ballast(&cluster, "volume discard-replica v --pool pool-0 --yes"), "to remove a working one")?;
     ballast(&cluster, "volume discard-replica v --pool pool-2 --yes")?;
     ballast(&cluster, "volume repair v")?;
     ensure!(cluster.wait_whole(TIMEOUT)?.volumes[0].replicas.len() == 3);
