@@ -8,6 +8,8 @@ pub(super) fn note(host: &HostReport) -> String {
     match state {
         HostState::Connected => format!("connected: {host}"),
         HostState::Absent => format!("absent: {host} left without logging out"),
-        HostState::Refused => format!("refused: {host} was absent when the contents changed, and must attach afresh"),
+        HostState::Refused => {
+            format!("refused: {host} was absent when the contents changed, and must attach afresh or be readmitted")
+        }
     }
 }

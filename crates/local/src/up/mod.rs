@@ -76,7 +76,10 @@ pub enum UpError {
     #[error(transparent)]
     Registry(#[from] cluster::RegistryError),
     /// A portal cannot be bound.
-    #[error("the target cannot listen on {portal}: {source}; choose another address with --portal")]
+    #[error(
+        "the target cannot listen on {portal}: {source}; choose another address with --portal, or use --standby or \
+         `--reset standby` if it is the standby's"
+    )]
     Portal {
         /// The portal's address.
         portal: SocketAddr,

@@ -7,6 +7,7 @@
 //! | Host | A reconnect is recognised by | It then gets |
 //! |---|---|---|
 //! | iSCSI | The same ISID | No login |
+//! | iSCSI with several sessions, as for multipath | Its name | No login, until it is readmitted |
 //! | iSCSI with a new random ISID for each connection | I/O before a probe and READ CAPACITY | An error for all I/O |
 //! | NVMe | The old namespace id | An error for all I/O, because the host sees the volume under a new id |
 

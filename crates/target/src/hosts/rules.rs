@@ -83,8 +83,17 @@ fn candidates<'a>(records: &'a [Record], login: &'a Attachment) -> impl Iterator
     })
 }
 
+/// Whether the host had several sessions, and so may have a multipath map. A map outlives its sessions, takes any new
+/// one for a further path, and sends it the writes that it has queued.
+fn may_have_old_map(records: &[Record], login: &Attachment) -> bool {
+    let is_path = |it: &Attachment| matches!(it.route, Route::Iscsi { .. }) && !it.has_random_isid();
+    let own = records.iter().filter(|record| record.attachment.is_of(&login.host));
+    is_path(login) && own.filter(|record| record.is_outdated && is_path(&record.attachment)).count() > 1
+}
+
 pub(crate) fn terms(records: &[Record], login: &Attachment) -> Terms {
-    if records.iter().any(|record| record.is_outdated && record.attachment.is_same_path(login)) {
+    let is_reconnect = records.iter().any(|record| record.is_outdated && record.attachment.is_same_path(login));
+    if is_reconnect || may_have_old_map(records, login) {
         return Terms::Refused;
     }
     let has_candidate = |is_outdated| {
@@ -181,6 +190,15 @@ mod tests {
             assert_eq!(terms(&records, &login), Terms::Open, "{login:?}");
         }
         assert_eq!(replaced(&records, &session("a", LINUX, 2)), [2]);
+    }
+
+    #[test]
+    fn a_host_with_two_outdated_sessions_gets_no_new_path() {
+        let records = [outdated(1, session("a", LINUX, 1)), outdated(2, session("a", LINUX, 2))];
+        assert_eq!(terms(&records, &session("a", LINUX, 3)), Terms::Refused);
+        assert_eq!(terms(&records, &session("b", LINUX, 3)), Terms::Open);
+        let records = [outdated(1, session("a", LINUX, 1)), outdated(2, session("a", RANDOM, 2))];
+        assert_eq!(terms(&records, &session("a", LINUX, 3)), Terms::Open, "libiscsi is no path of a map");
     }
 
     #[test]

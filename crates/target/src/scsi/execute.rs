@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use ballast_client::{BlockDevice, DeviceError};
 use bytes::{Bytes, BytesMut};
-use futures_util::stream::{self, StreamExt, TryStreamExt};
+use futures_util::stream::{self, StreamExt};
 
 use super::command::{Command, Compare};
 use super::nexus::MAX_TRANSFER;
@@ -59,7 +59,7 @@ pub async fn execute<D: BlockDevice>(
         Command::PersistentReserveOut { action, scope_and_type, length } => {
             return reservations.service(device, port, (action, scope_and_type, length), &data).await;
         }
-        Command::Reserve => return reservations.reserve(port).await,
+        Command::Reserve => return reservations.reserve(device, port).await,
         Command::Release => return reservations.release(port),
         Command::RequestSense { descriptor, allocation, pending: None } => {
             let pending = reservations.take_attention(port);
@@ -313,7 +313,16 @@ async fn write_same<D: BlockDevice>(
 async fn unmap_all<D: BlockDevice>(unit: &LogicalUnit<D>, list: &[u8]) -> Result<(), Failure> {
     let ranges = unmap::ranges(list, unit.state().blocks)?;
     let unmap = |(lba, blocks)| unit.device.unmap(lba * 512, u64::from(blocks) * 512);
-    Ok(stream::iter(ranges.into_iter().map(unmap)).buffer_unordered(MAX_CONCURRENT_UNMAPS).try_collect().await?)
+    let mut results = stream::iter(ranges.into_iter().map(unmap)).buffer_unordered(MAX_CONCURRENT_UNMAPS);
+    let mut outcome = Ok(());
+    while let Some(result) = results.next().await {
+        match result {
+            // A full pool refuses to zero part of a block. The other ranges are what frees its space.
+            Err(error @ DeviceError::NoSpace) => outcome = Err(error.into()),
+            result => result?,
+        }
+    }
+    outcome
 }
 
 const _: () = assert!(MAX_TRANSFER as u64 * 512 <= u32::MAX as u64, "a transfer's bytes fit the u32 of a read");

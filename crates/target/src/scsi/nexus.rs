@@ -52,12 +52,14 @@ impl Attention {
 pub struct Nexus {
     pending: Vec<Attention>,
     blocks: Option<u64>,
+    /// Whether a command has gone to a logical unit that does not exist.
+    pub(crate) has_missed_unit: bool,
 }
 
 impl Nexus {
     /// Creates a nexus with its first unit attention.
     pub fn new(first: Attention) -> Self {
-        Self { pending: vec![first], blocks: None }
+        Self { pending: vec![first], blocks: None, has_missed_unit: false }
     }
 
     /// Queues a unit attention, unless the same kind is pending. A reset supersedes all earlier
@@ -74,6 +76,7 @@ impl Nexus {
     /// Decodes and checks a command. The returned command may be started.
     pub fn admit(&mut self, lun: u64, cdb: &Cdb, unit: UnitState) -> Result<Command, Sense> {
         if !is_lun0(lun) {
+            self.has_missed_unit = true;
             return admit_to_missing_lun(cdb);
         }
         if self.blocks.replace(unit.blocks).is_some_and(|old| old != unit.blocks) {

@@ -222,6 +222,7 @@ impl<D: BlockDevice> Engine<D> {
             self.queue_output(); // queued output counts against the memory allowance
             self.session.set_room(self.memory.update(self.session.held() + self.writer.backlog()));
             let mut started = None;
+            self.info.arrival.has_missed_unit = self.session.has_missed_unit();
             self.handle_events(); // commands may be waiting for one of these events
             let may_start = self.closing.is_none() && self.session.has_ready() && self.may_start_commands();
             if !may_start {

@@ -39,7 +39,8 @@ struct Departure {
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Refusal {
     #[error(
-        "the volume was reverted or replaced since this session began; log in afresh, or run `ballast volume readmit`"
+        "the volume was reverted or replaced while this host was absent; unmount it, remove its multipath map and log out, \
+         then log in afresh or run `ballast volume readmit`"
     )]
     Outdated,
     #[error("the records of the volume's hosts cannot be read: {0}")]
@@ -65,8 +66,10 @@ pub(super) struct Visit {
 pub(super) enum Arrival {
     /// It read the capacity first, as every new attachment must.
     New,
-    /// It began with I/O, or ended without asking what the disk is, so it knows the disk from an earlier session.
+    /// It began with I/O, so it knows the disk from an earlier session.
     Reconnect,
+    /// It ended without asking what the disk is. That is how an idle client logs out after a reconnect.
+    Idle,
 }
 
 /// Finds out a session's [`Arrival`], and bars the reconnect of an outdated attachment from the volume's blocks.
@@ -77,6 +80,8 @@ pub(super) struct ArrivalCheck {
     is_doubted: bool,
     has_inquired: bool,
     has_tested: bool,
+    /// A client that names the wrong LUN has never used the disk.
+    pub(super) has_missed_unit: bool,
     /// Receives a message when the doubt has ended.
     readmitted: Option<oneshot::Receiver<()>>,
     departure: Option<(Arc<Hosts>, Departure)>,
@@ -84,9 +89,8 @@ pub(super) struct ArrivalCheck {
 
 impl Drop for ArrivalCheck {
     fn drop(&mut self) {
-        // An idle client that has reconnected sends nothing but its logout.
-        if let Some(report) = self.report.take_if(|_| !self.has_inquired && !self.is_doubted) {
-            _ = report.send(Arrival::Reconnect);
+        if let Some(report) = self.report.take_if(|_| !self.has_inquired && !self.has_missed_unit && !self.is_doubted) {
+            _ = report.send(Arrival::Idle);
         }
         if let Some((hosts, departure)) = self.departure.take() {
             hosts.departures().push(departure);
@@ -228,6 +232,7 @@ impl Visit {
             is_doubted: self.is_doubted,
             has_inquired: false,
             has_tested: false,
+            has_missed_unit: false,
             readmitted: Some(readmitted),
             departure: Some((self.hosts.clone(), departure)),
         };
@@ -277,7 +282,7 @@ impl Visit {
                 let others = self.others()?.0;
                 self.store(&others)
             }
-            (Arrival::Reconnect, Some(borrowed)) => {
+            (Arrival::Reconnect | Arrival::Idle, Some(borrowed)) => {
                 self.hosts.connected().remove(&self.id);
                 self.id = borrowed;
                 Ok(())
@@ -294,6 +299,11 @@ impl Visit {
             (Arrival::Reconnect, None) => {
                 let others = self.others()?.0;
                 rules::predecessor(&others, &self.attachment).map_or(Ok(()), |id| self.records.remove(id))
+            }
+            // A session without I/O is no proof that a connected one of its name is dead.
+            (Arrival::Idle, None) => {
+                let others = self.others()?.0;
+                rules::absent_predecessor(&others, &self.attachment).map_or(Ok(()), |id| self.records.remove(id))
             }
         }
     }

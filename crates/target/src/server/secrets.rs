@@ -14,6 +14,7 @@ use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use ballast_api::nvme::Key;
 use ballast_input::{Keys, WarningLog, Warnings, text};
 
 use crate::iscsi::login::{ChapAccount, Credentials, CredentialsError};
@@ -127,7 +128,14 @@ impl Files<'_> {
             (None, None) => Ok(None),
             (None, Some(_)) => Err(SecretsError::Missing(self.directory.join(name_key))),
             (Some(_), None) => Err(SecretsError::Missing(self.directory.join(secret_key))),
-            (Some(name), Some(secret)) => Ok(Some([name, secret])),
+            (Some(name), Some(secret)) => {
+                // A malformed key would lock out every NVMe host.
+                Key::of_secret(text::trim(&secret).as_bytes()).map_err(|error| SecretsError::Read {
+                    path: self.directory.join(secret_key),
+                    source: io::Error::new(ErrorKind::InvalidData, error),
+                })?;
+                Ok(Some([name, secret]))
+            }
         }
     }
 
@@ -173,6 +181,17 @@ mod tests {
         let accounts = read_accounts(directory(&[&files[..2], &discovery[..]].concat()).path()).unwrap();
         let expected = ChapAccount::new(account("finder", "discovery-secret"), None).unwrap();
         assert_eq!(accounts.discovery, Some(Arc::new(expected)));
+    }
+
+    #[test]
+    fn a_truncated_nvme_key_is_refused() {
+        let key = Key::of_secret(b"initiator-secret").unwrap().to_text();
+        let read = |secret: &str| {
+            let files = [("node.session.auth.username", "user"), ("node.session.auth.password", secret)];
+            read_accounts(directory(&files).path())
+        };
+        read(&format!("{key}\n")).unwrap();
+        assert!(matches!(read(&key[..key.len() - 1]), Err(SecretsError::Read { .. })));
     }
 
     #[test]

@@ -163,6 +163,25 @@ async fn an_idle_reconnect_continues_an_attachment_but_an_inquiry_does_not() {
 }
 
 #[tokio::test]
+async fn a_session_that_never_used_the_disk_ends_no_other_attachment() {
+    let rig = Rig::start().await;
+    let mut running = rig.attach(1).await;
+    running.write(0, &[1; 512]).await;
+    Initiator::ready(rig.address, HOST, 2, "").await.logout().await;
+    eventually(|| rig.server.sessions(IQN).len() == 1).await;
+    rig.expect_records(1, 0).await;
+
+    rig.lose(running).await;
+    let mut mistyped = Initiator::login(rig.address, HOST, 3, Some(IQN), "").await.unwrap();
+    mistyped.lun = 1 << 48;
+    assert_eq!(mistyped.command(cdb(&[0]), &[], 0).await.code(), 0x2500);
+    mistyped.logout().await;
+    // This login waits until the last session is recorded.
+    let _next = rig.attach(4).await;
+    rig.expect_records(2, 0).await;
+}
+
+#[tokio::test]
 async fn a_logout_that_the_target_requested_does_not_end_an_attachment() {
     let rig = Rig::start().await;
     let mut initiator = rig.attach(1).await;

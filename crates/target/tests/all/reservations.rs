@@ -122,6 +122,17 @@ async fn a_superseded_target_does_not_confirm_a_reservation() {
 }
 
 #[tokio::test]
+async fn a_superseded_target_does_not_grant_reserve_6() {
+    let (_server, address, device) = serve(|_| {}).await;
+    let mut me = Initiator::ready(address, "iqn.me", 1, "").await;
+    assert_eq!(me.command(cdb(&[0x16]), &[], 0).await.status, 0);
+    device.fail(ballast_client::DeviceError::Fenced);
+    me.start(cdb(&[0x16]), &[], 0, 4096).await;
+    let last = me.recv_until_closed().await;
+    assert_eq!(Vec::from_iter(last.iter().map(|pdu| opcode_of(&pdu.bhs))), [opcode::ASYNC_MESSAGE]);
+}
+
+#[tokio::test]
 async fn a_change_that_failed_is_undone_before_the_next_write() {
     let (_server, address, device) = serve(|_| {}).await;
     let mut me = Initiator::ready(address, "iqn.me", 1, "").await;

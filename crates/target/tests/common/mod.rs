@@ -219,6 +219,7 @@ pub struct Initiator {
     pub keys: Vec<(String, String)>,
     /// Respond to the target's pings instead of returning them from `recv`.
     pub auto_reply_pings: bool,
+    pub lun: u64,
 }
 
 pub fn cdb(bytes: &[u8]) -> [u8; 16] {
@@ -286,6 +287,7 @@ impl Initiator {
             itt: 1,
             keys: Vec::new(),
             auto_reply_pings: false,
+            lun: 0,
         }
     }
 
@@ -403,7 +405,7 @@ impl Initiator {
             read: !write && expected > 0,
             write,
             attribute: 1,
-            lun: 0,
+            lun: self.lun,
             itt,
             expected: if write { data.len() as u32 } else { expected },
             cmd_sn: self.cmd_sn,

@@ -240,6 +240,11 @@ impl Session {
         self.next_work_if(queued, |_, _| true)
     }
 
+    /// Whether a command has gone to a logical unit that does not exist.
+    pub(crate) fn has_missed_unit(&self) -> bool {
+        self.nexus.has_missed_unit
+    }
+
     /// Like [`Self::next_work`], but skips the commands that `admit` refuses. `admit` gets each
     /// command with its Data-Out, oldest first. A skipped command has not started, so an abort does
     /// not wait for it.

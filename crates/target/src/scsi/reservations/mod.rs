@@ -212,8 +212,11 @@ impl Reservations {
     }
 
     /// RESERVE(6), RESERVE(10).
-    pub(super) async fn reserve(&self, port: &InitiatorPort) -> Completion {
+    pub(super) async fn reserve<D: BlockDevice>(&self, device: &D, port: &InitiatorPort) -> Completion {
         let _blocks_registrations = self.changing.lock().await;
+        if let Err(error) = self.resolve_doubt(device).await {
+            return device_error(&error);
+        }
         self.change(|inner| {
             let free = inner.reserved.as_ref().is_none_or(|holder| holder == port);
             if !free || !inner.state.registrations.is_empty() {
