@@ -150,6 +150,23 @@ pub(crate) fn a_clone_lists_the_damaged_map_page_that_a_read_of_its_origin_has_f
     Ok(Outcome::Passed)
 }
 
+pub(crate) fn a_damaged_map_page_does_not_prevent_a_revert_to_an_intact_snapshot() -> TestResult {
+    skip_if!(no_qemu());
+    let mut cluster = start(1, 1)?;
+    let url = cluster.url("v");
+    io(&url, "write -P 3", 0..2)?;
+    ballast(&cluster, "volume snapshot create v s")?;
+    io(&url, "write -P 1", 0..1)?;
+    io(&url, "write -P 2", 1..2)?;
+    cluster.stop()?;
+    corrupt_map(&cluster, "pool-0")?;
+    let _up = Degraded::serving(&cluster)?;
+    expect_unreadable(&url, 0)?;
+    ballast(&cluster, "volume revert v --snapshot s")?;
+    expect_patterns(&url, &[3, 3])?;
+    Ok(Outcome::Passed)
+}
+
 pub(crate) fn a_damaged_map_page_is_listed_for_as_long_as_a_view_shows_it() -> TestResult {
     skip_if!(no_qemu());
     let mut cluster = start(1, 1)?;

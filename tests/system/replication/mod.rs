@@ -39,6 +39,10 @@ pub(crate) const TESTS: &[Test] = &[
         "a_clone_lists_the_lost_block_that_a_read_of_its_sibling_has_found",
         lost_blocks::a_clone_lists_the_lost_block_that_a_read_of_its_sibling_has_found,
     ),
+    (
+        "a_damaged_map_page_does_not_prevent_a_revert_to_an_intact_snapshot",
+        lost_blocks::a_damaged_map_page_does_not_prevent_a_revert_to_an_intact_snapshot,
+    ),
     ("a_disk_with_many_bad_blocks_is_named_in_the_status", damage::a_disk_with_many_bad_blocks_is_named_in_the_status),
     ("a_reverted_disk_is_brought_up_to_date", damage::a_reverted_disk_is_brought_up_to_date),
     ("a_forked_replica_can_be_exported_and_salvaged", copies::a_forked_replica_can_be_exported_and_salvaged),
@@ -65,6 +69,10 @@ pub(crate) const TESTS: &[Test] = &[
     ),
     ("a_clone_starts_without_a_pool_and_gains_it_later", damage::a_clone_starts_without_a_pool_and_gains_it_later),
     ("a_full_pool_accepts_overwrites", full::a_full_pool_accepts_overwrites),
+    (
+        "a_full_pool_repairs_a_map_page_and_its_scrub_counts_that",
+        full::a_full_pool_repairs_a_map_page_and_its_scrub_counts_that,
+    ),
     ("a_replaced_disk_gets_its_replica_back", repair::a_replaced_disk_gets_its_replica_back),
     ("a_replaced_replica_is_deleted_when_it_returns", repair::a_replaced_replica_is_deleted_when_it_returns),
     ("a_removed_pool_hands_over_its_only_copies", removal::a_removed_pool_hands_over_its_only_copies),

@@ -13,7 +13,7 @@ mod writer;
 use ballast_api::{Epoch, PoolId, SnapshotId, VolumeId};
 use ballast_backup::volume::Source as _;
 use ballast_backup::{BackupInfo, OnProgress, Repository};
-use ballast_client::{BlockDevice as _, RaftVolume};
+use ballast_client::{BlockDevice as _, DeviceError, RaftVolume};
 use ballast_rpc::Endpoint;
 
 use self::marker::{Changed, Marker};
@@ -103,8 +103,11 @@ impl Revert {
         let marker = match Marker::decode(&state) {
             Some(marker) if marker.token == token => marker,
             other => {
-                // The epoch is published before the response to the first operation.
-                volume.extents(0, 512).await.map_err(Error::Volume)?;
+                // The epoch is published before the response to the first operation, also if its map page is damaged.
+                match volume.extents(0, 512).await {
+                    Ok(_) | Err(DeviceError::Corrupt { .. }) => {}
+                    Err(error) => return Err(Error::Volume(error)),
+                }
                 match start {
                     Start::Always => {}
                     Start::After(seen) if volume.stats().epoch.0.checked_sub(seen.0) == Some(1) => {}
@@ -149,7 +152,7 @@ impl Revert {
         progress: OnProgress<'_>,
     ) -> Result<(), Error> {
         let source = self.source(target).await?;
-        let changed = match (self.marker.changed, current) {
+        let mut changed = match (self.marker.changed, current) {
             (Changed::Nothing, Some(current)) => Changed::Between { target, current },
             (same @ Changed::Between { .. }, Some(current)) if same == (Changed::Between { target, current }) => same,
             _ => Changed::Anything,
@@ -158,11 +161,18 @@ impl Revert {
             Changed::Between { current, .. } => Some(self.source(current).await?),
             _ => None,
         };
-        let between = match &other {
+        let mut between = match &other {
             Some(other) if source.precedes(other).await? => Some((&source, other)),
             Some(other) => Some((other, &source)),
             None => None,
         };
+        if let Some(snapshots) = between
+            && let Err(error) = snapshot::check_changes(snapshots).await
+        {
+            // A damaged map page of the present state must not prevent the return to an intact one.
+            tracing::warn!(%error, "cannot list what has changed since the snapshot, so all data is compared");
+            (changed, between) = (Changed::Anything, None);
+        }
         if let Some(headroom) = self.limit_for(source.info().size) {
             let count = |pass| snapshot::visit(pass, Writer(&self.volume), &source, between, progress);
             if count(Pass::Estimate).await? > headroom.bytes {

@@ -125,6 +125,15 @@ impl Plan<'_> {
     }
 }
 
+/// Reads the whole list of the changes from an older to a newer snapshot.
+pub(super) async fn check_changes((older, newer): (&PoolSource, &PoolSource)) -> Result<(), Error> {
+    let mut at = 0;
+    while at < newer.info().size {
+        at = newer.changes(Some(&older.info().snapshot_id), at).await.map_err(Error::unbox)?.end;
+    }
+    Ok(())
+}
+
 /// With `between`, an older and a newer snapshot, it visits only the blocks in which those differ.
 pub(super) async fn visit(
     pass: Pass,

@@ -8,5 +8,6 @@ mod load;
 pub(crate) mod open;
 pub(crate) mod ownership;
 mod replay;
+mod reserve;
 mod resize;
 pub(crate) mod wipe;

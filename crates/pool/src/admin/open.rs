@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use super::load::load;
 use super::replay::Replay;
+use super::reserve::reserve_preallocated;
 use super::resize::enlarge;
 use crate::device::labels::{Members, is_leg, lock, members_with_lost_legs, reconcile};
 use crate::device::{Device, DeviceSet, PoolDevice, SuperblockStore};
@@ -123,6 +124,7 @@ fn open_locked(devices: Vec<Arc<PoolDevice>>, options: OpenOptions, tails: Damag
 
     let has_unknown_frees = state.health().has_unknown_frees();
     let engine = Engine::new(label.pool, options, devices, Box::new(meta), state);
+    reserve_preallocated(&engine);
     if known < layouts.len() {
         // Before anything is written to the new devices; see `Journal::add_rings`.
         checkpoint::run(&engine)?;

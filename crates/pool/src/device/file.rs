@@ -306,6 +306,13 @@ impl Device for FileDevice {
         }
     }
 
+    fn reserve(&self, offset: u64, len: u64) -> io::Result<()> {
+        if self.block_device {
+            return Ok(());
+        }
+        Ok(rustix::fs::fallocate(&self.cached, FallocateFlags::KEEP_SIZE, offset, len)?)
+    }
+
     fn room_below(&self) -> io::Result<Option<u64>> {
         if self.block_device {
             return Ok(None);

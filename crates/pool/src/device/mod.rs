@@ -110,6 +110,12 @@ pub trait Device: Send + Sync + fmt::Debug {
         let _ = (offset, len);
         Err(io::ErrorKind::Unsupported.into())
     }
+    /// Allocates the holes in a range of a sparse file. The contents stay.
+    #[doc(hidden)]
+    fn reserve(&self, offset: u64, len: u64) -> io::Result<()> {
+        let _ = (offset, len);
+        Ok(())
+    }
     /// Free bytes in the file system that holds a sparse file; `None` if unknown.
     fn room_below(&self) -> io::Result<Option<u64>> {
         Ok(None)

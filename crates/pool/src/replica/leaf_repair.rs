@@ -14,7 +14,6 @@ use bytes::Bytes;
 
 use super::read;
 use super::repair::{Pinned, is_good};
-use crate::alloc::Fit;
 use crate::blockmap::HEAD;
 use crate::blockmap::versions::{version_at, version_keys};
 use crate::device::{AlignedBuf, Purpose};
@@ -244,8 +243,7 @@ impl LeafGap {
                 None => missing.push((at, block)),
             }
         }
-        let runs = Vec::from_iter((!missing.is_empty()).then_some(missing.len() as u64));
-        let Some(extents) = engine.state().allocate_copies(Fit::Any, &runs) else { return Ok(false) };
+        let Some(extents) = engine.state().allocate_repair(missing.len() as u64) else { return Ok(false) };
         let addresses =
             Vec::from_iter(extents.iter().flat_map(|extent| extent.addr..extent.addr + u64::from(extent.len)));
         for ((at, block), addr) in missing.iter().zip(&addresses) {

@@ -74,7 +74,7 @@ impl State {
         Ok(true)
     }
 
-    /// Has the next checkpoint store these blocks of [`Self::allocate_copies`] as allocated.
+    /// Has the next checkpoint store these blocks of [`Self::allocate_repair`] as allocated.
     pub(crate) fn keep_unlogged(&mut self, blocks: &[u64]) {
         blocks.iter().for_each(|addr| self.alloc.bitmap.clear_volatile(*addr));
         self.checkpoints.note_change();

@@ -29,18 +29,27 @@ pub(crate) struct Move {
 impl State {
     /// Whether copies of `count` blocks would neither delay a write nor get one refused.
     pub(crate) fn can_relocate(&self, count: u64) -> bool {
-        let blocks = count + self.alloc.admitted();
-        matches!(self.alloc.availability(blocks), Ok(Availability::Now))
-            && self.threshold.leaves_room(&self.alloc.bitmap, blocks)
+        self.can_copy(count) && self.threshold.leaves_room(&self.alloc.bitmap, count + self.alloc.admitted())
+    }
+
+    fn can_copy(&self, count: u64) -> bool {
+        matches!(self.alloc.availability(count + self.alloc.admitted()), Ok(Availability::Now))
             && !(self.budget.wants_checkpoint() || self.budget.is_nearly_short() || self.leaves.is_full())
     }
 
     /// Allocates runs of these lengths, or nothing. The caller passes each block to [`Self::relocate`] or
     /// [`Self::release_unlogged`].
     pub(crate) fn allocate_copies(&mut self, fit: Fit, runs: &[u64]) -> Option<Vec<Extent>> {
-        if !self.can_relocate(runs.iter().sum()) {
-            return None;
-        }
+        self.can_relocate(runs.iter().sum()).then(|| self.allocate_runs(fit, runs)).flatten()
+    }
+
+    /// Allocates the blocks of a repaired leaf. Like an overwrite, that may use the space above the threshold.
+    pub(crate) fn allocate_repair(&mut self, count: u64) -> Option<Vec<Extent>> {
+        let run = (count > 0).then_some(count);
+        self.can_copy(count).then(|| self.allocate_runs(Fit::Any, run.as_slice())).flatten()
+    }
+
+    fn allocate_runs(&mut self, fit: Fit, runs: &[u64]) -> Option<Vec<Extent>> {
         // Copies take turns on the devices, as batches do.
         self.copy_device += 1;
         let mut extents: Vec<Extent> = Vec::new();

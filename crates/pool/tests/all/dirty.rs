@@ -1,7 +1,7 @@
 //! Disks that are wrong rather than dead: a damaged end of the journal, and reverted or wiped devices.
 
 use ballast_api::{BLOCK_SIZE, BlockCount, Lba, PoolId, SnapshotId};
-use ballast_pool::rebuild::{Receiver, Source};
+use ballast_pool::rebuild::{RebuildError, Receiver, Source};
 use ballast_pool::sim::SimDisks;
 use ballast_pool::{LogOp, LostTail, OpenOptions, Pool, PoolConfig, PoolError, Replica, SideState, Stamp};
 use bytes::Bytes;
@@ -297,6 +297,35 @@ fn send_pass(from: &Replica, to: &Replica) -> bool {
 fn rebuild(from: &Replica, to: &Replica) {
     while !send_pass(from, to) {}
     wait(to.finish_rebuild(from.applied().unwrap(), Bytes::new())).unwrap();
+}
+
+#[test]
+fn a_rebuild_that_fills_its_pool_frees_the_blocks_that_were_trimmed_at_higher_addresses() {
+    const DATA: u64 = 6144;
+    let [source, lagging] = [128, 48].map(|size| replica(&open(&create_sim_pool(&[size * MIB])), 1, 4 * DATA));
+    [&source, &lagging].into_iter().for_each(|store| store.track_changes_after(0));
+    let fill = |first: u64| {
+        for lba in (first..first + DATA).step_by(256) {
+            put(source.pool(), &source, lba, &Vec::from_iter(lba + 1..=lba + 256));
+            wait(source.checkpoint()).unwrap();
+        }
+        run(&source, LogOp::None);
+    };
+    fill(3 * DATA);
+    rebuild(&source, &lagging);
+    run(&source, LogOp::Unmap { lba: Lba(3 * DATA), count: BlockCount(DATA) });
+    fill(0);
+
+    let start = Source::new(&source).unwrap();
+    let (mut receiver, request) = wait(Receiver::begin(&lagging, start.offer().clone())).unwrap();
+    let mut pass = wait(start.pass(request)).unwrap();
+    let mut pieces = std::iter::from_fn(|| wait(pass.next()).unwrap());
+    let error = pieces.find_map(|piece| wait(receiver.write(piece)).err()).expect("the pool no longer fills");
+    assert!(matches!(error, RebuildError::Pool(PoolError::NoSpace { .. })), "{error}");
+    drop(pass);
+
+    rebuild(&source, &lagging);
+    assert_eq!(digest(&lagging), digest(&source));
 }
 
 #[test]

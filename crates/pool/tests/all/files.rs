@@ -37,6 +37,36 @@ fn written_data_survives_closing_and_dropping() {
     pool.close().unwrap();
 }
 
+#[test]
+fn a_file_that_was_copied_with_holes_gets_its_preallocated_space_back() {
+    use std::os::unix::fs::{FileExt as _, MetadataExt as _};
+
+    let dir = tempfile::tempdir().unwrap();
+    let paths = create_file_pool(dir.path(), &[128 * MIB]);
+    let pool = Pool::open(&paths, OpenOptions::default()).unwrap();
+    let store = replica(&pool, 1, 1000);
+    append(&store, vec![write(1, 10, &[1, 2, 3])]).unwrap();
+    wait(store.apply(1, &[], None)).unwrap();
+    pool.close().unwrap();
+
+    let moved = [dir.path().join("moved")];
+    let (file, contents) = (std::fs::File::create(&moved[0]).unwrap(), std::fs::read(&paths[0]).unwrap());
+    file.set_len(contents.len() as u64).unwrap();
+    for (number, page) in contents.chunks(4096).enumerate().filter(|(_, page)| **page != [0; 4096]) {
+        file.write_all_at(page, number as u64 * 4096).unwrap();
+    }
+    let allocated = |path: &std::path::Path| path.metadata().unwrap().blocks() * 512;
+    if allocated(&paths[0]) < allocated(&moved[0]) + 4 * MIB {
+        return eprintln!("SKIPPED: this file system stores no zeroes");
+    }
+    // Without threads, the pool preallocates nothing new.
+    let pool = Pool::open(&moved, OpenOptions { manual: true, ..OpenOptions::default() }).unwrap();
+    assert!(allocated(&moved[0]) + MIB / 4 >= allocated(&paths[0]), "{} bytes are allocated", allocated(&moved[0]));
+    drop(pool);
+    let pool = Pool::open(&moved, OpenOptions::default()).unwrap();
+    assert_eq!(read(&pool.replica(volume(1)).unwrap(), 10, 3).payload, [block(1), block(2), block(3)].concat());
+}
+
 /// An append that exceeds the preallocated space waits for more, but not forever.
 #[test]
 fn an_append_larger_than_the_preallocated_space_completes() {

@@ -6,7 +6,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use ballast_api::control::DamagedRange;
-use ballast_api::{BlockCount, Lba};
+use ballast_api::{BlockCount, Lba, SnapshotId};
 use ballast_pool::{PoolError, Replica};
 use futures_util::{StreamExt as _, stream};
 use tokio::time::Instant;
@@ -42,9 +42,15 @@ pub(super) struct Damage {
     repairing_leaves: tokio::sync::Mutex<()>,
     /// Whether the other replicas could not repair a map leaf in the last attempt.
     has_unrepaired_leaf: AtomicBool,
+    /// Whether the damage from before the start has yet to be listed.
+    has_unlisted: AtomicBool,
 }
 
 impl Damage {
+    pub(super) fn new(store: &Replica) -> Self {
+        Self { has_unlisted: AtomicBool::new(!store.known_damage().is_empty()), ..Self::default() }
+    }
+
     fn found(&self) -> MutexGuard<'_, Found> {
         self.found.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -90,7 +96,22 @@ impl Damage {
         }
     }
 
+    /// Shows what was lost before the start. The first review may take long, because it asks the peers for each block.
+    async fn list_known(&self, store: &Replica, view: &VolumeView) {
+        let (mut lost, mut blocks) = (BTreeSet::new(), 0);
+        for (lba, crc) in store.known_damage() {
+            let views = store.damaged_views(lba, crc).await.unwrap_or_default();
+            blocks += u64::from(!views.is_empty());
+            lost.extend(views.into_iter().map(|snapshot| (snapshot, lba.0)));
+        }
+        let ranges = ranges_of(lost, view);
+        *self.found() = Found { ranges, blocks, ..Found::default() };
+    }
+
     pub(super) async fn review(&self, store: &Replica, view: &VolumeView, directory: &Directory) {
+        if self.has_unlisted.swap(false, Ordering::Relaxed) {
+            self.list_known(store, view).await;
+        }
         let (mut remaining, mut lost, mut blocks) = (Vec::new(), BTreeSet::new(), 0);
         let known = store.known_damage();
         self.repair_all_leaves(store, directory).await;
@@ -135,17 +156,9 @@ impl Damage {
             blocks += u64::from(!views.is_empty());
             lost.extend(views.into_iter().map(|snapshot| (snapshot, lba.0)));
         }
-        let (lost, snapshots) = (Vec::from_iter(lost), view.stored_snapshots());
-        let ranges = lost.chunk_by(|a, b| a.0 == b.0 && a.1 + 1 == b.1).take(MAX_RANGES).map(|run| {
-            let name = |id| {
-                let named = snapshots.iter().find(|(_, stored)| *stored == id).map(|(note, _)| note.name.clone());
-                named.unwrap_or_else(|| Point::of(id).map_or_else(|| id.to_string(), |_| "(rewind history)".to_owned()))
-            };
-            DamagedRange { snapshot: run[0].0.map(name).unwrap_or_default(), lba: run[0].1, blocks: run.len() as u64 }
-        });
         let scanned = if is_full { self.found().scanned } else { None };
-        *self.found() =
-            Found { reviewed: Some((remaining, Instant::now())), ranges: ranges.collect(), blocks, scanned };
+        let ranges = ranges_of(lost, view);
+        *self.found() = Found { reviewed: Some((remaining, Instant::now())), ranges, blocks, scanned };
         // A full list is the only durable sign of further damage, so it stays full until a scan has ended.
         let mut unlisted = Vec::new();
         if is_full {
@@ -165,4 +178,20 @@ impl Damage {
             store.accept_lost_leaves();
         }
     }
+}
+
+/// `lost` has each block with the snapshot that shows it, or `None` for the volume.
+fn ranges_of(lost: BTreeSet<(Option<SnapshotId>, u64)>, view: &VolumeView) -> Vec<DamagedRange> {
+    let (lost, snapshots) = (Vec::from_iter(lost), view.stored_snapshots());
+    let name = |id| {
+        let named = snapshots.iter().find(|(_, stored)| *stored == id).map(|(note, _)| note.name.clone());
+        named.unwrap_or_else(|| Point::of(id).map_or_else(|| id.to_string(), |_| "(rewind history)".to_owned()))
+    };
+    let runs = lost.chunk_by(|a, b| a.0 == b.0 && a.1 + 1 == b.1).take(MAX_RANGES);
+    let range = |run: &[(Option<SnapshotId>, u64)]| DamagedRange {
+        snapshot: run[0].0.map(name).unwrap_or_default(),
+        lba: run[0].1,
+        blocks: run.len() as u64,
+    };
+    runs.map(range).collect()
 }

@@ -222,7 +222,7 @@ impl Member {
             }
         });
         let blocks = replica_config.blocks;
-        let owner = OwnerSlot::default();
+        let (owner, damage) = (OwnerSlot::default(), Damage::new(&store));
         let quiet = Quiet::new(volume, raft.clone());
         let votes_from = may_have_followed.then(|| tokio::time::Instant::now() + READ_LEASE);
         Ok(Self {
@@ -247,7 +247,7 @@ impl Member {
             pacer,
             escalation,
             handover,
-            damage: Damage::default(),
+            damage,
             audits: Audits::default(),
             acknowledged: Acknowledged::default(),
             doubt: Doubt::default(),

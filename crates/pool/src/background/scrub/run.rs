@@ -1,7 +1,7 @@
 //! Drives a scrub: each leaf and log entry in turn, and then the metadata store.
 
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use ballast_api::Lba;
 
@@ -12,6 +12,12 @@ use crate::format::scrub::{Round, SCRUB_KEY, ScrubRecord};
 use crate::format::{BLOCK, split_block};
 use crate::meta::Change;
 use crate::replica::damaged_leaves;
+
+/// How long the end of a round waits for the repair of its damaged leaves, and how often it reads them again.
+const LEAF_REPAIR_TIMEOUT: Duration = Duration::from_secs(10);
+const LEAF_REPAIR_POLL: Duration = Duration::from_millis(500);
+/// Further damaged leaves of a round count as not repaired.
+const MAX_DAMAGED_LEAVES: usize = 1024;
 
 impl Scrubber<'_> {
     /// The scrub thread.
@@ -62,6 +68,7 @@ impl Scrubber<'_> {
         }
         let Some((slot, leaf)) = self.next_position(at.slot, at.leaf, at.end)? else {
             if self.scrub_store(at)? {
+                self.count_repaired_leaves(at);
                 self.finish(at);
             }
             return self.save(true).map(|()| true);
@@ -76,10 +83,38 @@ impl Scrubber<'_> {
             Err(error @ PoolError::BadMetadata { .. }) => {
                 tracing::error!(%error, "a part of a volume's map cannot be read; its blocks are not scrubbed");
                 self.scrub.leaf_done(at, |round| round.damaged += 1);
+                let mut state = self.scrub.state();
+                if state.run == at.run && state.damaged_leaves.len() < MAX_DAMAGED_LEAVES {
+                    state.damaged_leaves.push((at.slot, at.leaf));
+                }
             }
             Err(error) => return Err(error),
         }
         Ok(true)
+    }
+
+    /// Reads the damaged leaves of the round again, until all are repaired or the time is up.
+    fn count_repaired_leaves(&self, at: Position) {
+        let deadline = Instant::now() + LEAF_REPAIR_TIMEOUT;
+        loop {
+            let mut left = self.scrub.state().damaged_leaves.clone();
+            let before = left.len();
+            left.retain(|&(slot, leaf)| {
+                !matches!(self.check_leaf(Position { slot, leaf, ..at }), Ok(Some((_, damaged))) if damaged.is_empty())
+            });
+            let (repaired, is_done) = ((before - left.len()) as u64, left.is_empty());
+            let mut state = self.scrub.state();
+            if state.run == at.run
+                && let Some(round) = &mut state.record.round
+            {
+                round.repaired += repaired;
+                state.damaged_leaves = left;
+            }
+            drop(state);
+            if is_done || Instant::now() >= deadline || !self.scrub.pause_for_repairs(at.run, LEAF_REPAIR_POLL) {
+                return;
+            }
+        }
     }
 
     /// Verifies the pages of the metadata store, about 0.2 % of the pool. Returns `false` if the scrub

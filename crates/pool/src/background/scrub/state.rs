@@ -79,6 +79,8 @@ pub(super) struct State {
     pub(super) unrepaired: Vec<Target>,
     /// The number of blocks in that leaf.
     pub(super) leaf_blocks: u64,
+    /// The slots and numbers of the first leaves that this round could not read. Another replica may yet repair them.
+    pub(super) damaged_leaves: Vec<(u32, u64)>,
     pub(super) repairer: Option<mpsc::Sender<Damage>>,
     /// The number of the current batch of damage reports, and how many of those are not dropped yet.
     pub(super) batch: u64,
@@ -121,6 +123,7 @@ impl State {
     pub(super) fn begin(&mut self, end: u32) {
         self.record.round = Some(Round { started: now(), end, ..Round::default() });
         self.record.paused = false;
+        self.damaged_leaves.clear();
         self.changed();
     }
 
@@ -156,6 +159,7 @@ impl Scrub {
             measured: (moment, 0),
             unrepaired: Vec::new(),
             leaf_blocks: 0,
+            damaged_leaves: Vec::new(),
             repairer: None,
             batch: 0,
             open_reports: 0,
@@ -281,6 +285,17 @@ impl Scrub {
             }
             state = self.wake.wait_timeout(state, left).unwrap_or_else(PoisonError::into_inner).0;
         }
+    }
+
+    /// Sleeps while a subscriber may be repairing leaves. Returns `false` if there is no point in that.
+    pub(super) fn pause_for_repairs(&self, run: u64, pause: Duration) -> bool {
+        let state = self.state();
+        let has_repairer = state.repairer.as_ref().is_some_and(|repairer| !repairer.is_closed());
+        let waits = !self.manual && has_repairer && state.run == run && state.is_running();
+        if waits {
+            drop(self.wake.wait_timeout(state, pause));
+        }
+        waits
     }
 
     /// Records a leaf's result, and advances past it.

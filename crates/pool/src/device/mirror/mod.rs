@@ -451,6 +451,21 @@ impl Device for Mirror {
         result
     }
 
+    fn reserve(&self, offset: u64, len: u64) -> io::Result<()> {
+        let legs = self.legs();
+        let reserved = legs.iter().enumerate().filter_map(|(at, leg)| {
+            let device = leg.writable()?;
+            Some(match self.timeout.get() {
+                None => device.reserve(offset, len),
+                Some(_) => {
+                    self.await_leg(&legs, at, leg.worker.start(device, move |device| device.reserve(offset, len)))
+                }
+            })
+        });
+        // One full file system must not keep the other legs from their space.
+        Vec::from_iter(reserved).into_iter().collect()
+    }
+
     /// Assumes the worst case, in which all legs share one file system.
     fn room_below(&self) -> io::Result<Option<u64>> {
         let legs = self.legs();

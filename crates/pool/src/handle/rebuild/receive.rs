@@ -23,7 +23,7 @@ use crate::format::lineage::Visibility;
 use crate::handle::Replica;
 use crate::replica::install;
 use crate::state::{PassId, ReplicaState, State};
-use crate::types::{LogMark, MAX_RECORD_BLOCKS, SnapshotInfo};
+use crate::types::{LogMark, MAX_RECORD_BLOCKS, SnapshotInfo, SpaceLimit};
 
 /// Holes that touch more leaves than this are matched with a listing of the leaves that exist.
 const FEW_LEAVES: usize = 512;
@@ -39,6 +39,8 @@ pub struct Receiver {
     later: Skip<Enumerate<IntoIter<SnapshotInfo>>>,
     index: u64,
     next: u64,
+    /// The needed and the free blocks when an earlier piece did not fit. The rest of the pass then only frees space.
+    shortage: Option<(u64, u64)>,
 }
 
 impl Receiver {
@@ -90,7 +92,7 @@ impl Receiver {
         let request = request.unwrap_or_default();
         let (snapshot, index) = (offer.history.snapshots.get(request.view).cloned(), offer.index_of(request.view));
         let later = offer.history.snapshots.into_iter().enumerate().skip(request.view + 1);
-        Ok((Self { replica: replica.clone(), pass, snapshot, later, index, next: 0 }, request))
+        Ok((Self { replica: replica.clone(), pass, snapshot, later, index, next: 0, shortage: None }, request))
     }
 
     /// After a complete pass, starts the one over the offer's next snapshot, which must be number `view`.
@@ -110,12 +112,33 @@ impl Receiver {
     }
 
     /// Applies the next piece. The last piece of a snapshot's pass takes that snapshot.
-    pub async fn write(&mut self, piece: Piece) -> Result<(), RebuildError> {
+    ///
+    /// A lack of space may be reported only for the last piece. The blocks that were trimmed at higher addresses are
+    /// unmapped first, because the next pass may need their space.
+    pub async fn write(&mut self, mut piece: Piece) -> Result<(), RebuildError> {
         self.check(&piece)?;
         let (engine, pass, end) = (self.replica.pool().engine(), self.pass, piece.range.end);
-        if let Err(error) = engine.blocking(move |engine| write_piece(engine, pass, &piece)).await {
-            engine.state().fail_piece(pass, &error)?;
-            return Err(error.into());
+        if self.shortage.is_some() {
+            piece.blocks.clear();
+        }
+        match engine.blocking(move |engine| write_piece(engine, pass, &piece)).await {
+            Ok(()) => {}
+            Err(PoolError::NoSpace { needed, free, limit: SpaceLimit::Blocks })
+                if self.has_blocks_from(end).await? =>
+            {
+                self.shortage = Some((needed, free));
+            }
+            Err(error) => {
+                engine.state().fail_piece(pass, &error)?;
+                return Err(error.into());
+            }
+        }
+        if let Some((needed, free)) = self.shortage {
+            if end == u64::MAX {
+                return Err(PoolError::no_space(needed, free).into());
+            }
+            self.next = end;
+            return Ok(());
         }
         let snapshot = self.snapshot.as_ref().filter(|_| end == u64::MAX);
         let wants_checkpoint = engine.state().finish_piece(pass, Segment { end, index: self.index }, snapshot)?;
@@ -124,6 +147,14 @@ impl Receiver {
             engine.signals.checkpointer.notify_all();
         }
         Ok(())
+    }
+
+    async fn has_blocks_from(&self, lba: u64) -> Result<bool> {
+        let (slot, leaves) =
+            (self.pass.slot(), lba / LEAF_BLOCKS..self.replica.config().blocks.0.div_ceil(LEAF_BLOCKS));
+        let list =
+            move |engine: &Engine| Ok(!leaves.is_empty() && !paging::leaves_of_view(engine, slot, leaves)?.is_empty());
+        self.replica.pool().engine().blocking(list).await
     }
 
     fn check(&self, piece: &Piece) -> Result<()> {
