@@ -45,6 +45,17 @@ impl Ancestry {
         self
     }
 
+    /// The ancestry of `own`, if that also replaces the journal of `other` and all that came before it.
+    pub(crate) fn replacing(mut self, (other, ancestry): &(Position, Self), own: Position) -> Self {
+        for journal in ancestry.journals.iter().rev().cloned().chain([other.suffix()]) {
+            if journal != own.suffix() && !self.journals.contains(&journal) {
+                self.journals.insert(0, journal);
+            }
+        }
+        self.journals.truncate(MAX_JOURNALS);
+        self
+    }
+
     /// Whether the journal of `position` came before.
     pub(crate) fn has(&self, position: Position) -> bool {
         self.journals.contains(&position.suffix())

@@ -35,5 +35,5 @@ pub use volume::Volume;
 #[doc(hidden)]
 pub mod internal {
     pub use crate::follow::{catch_up, newer_state};
-    pub use crate::ship::{Control, has_shipped, ship_until};
+    pub use crate::ship::{Control, has_diverged, has_shipped, ship_until};
 }

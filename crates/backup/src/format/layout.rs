@@ -15,6 +15,7 @@ pub(crate) const DATA: &str = "data";
 pub(crate) const CLEANUP: &str = "cleanup";
 pub(crate) const CATALOG: &str = "catalog";
 pub(crate) const DAMAGE: &str = "damage";
+pub(crate) const JOURNALS: &str = "journal";
 pub(crate) const LOCKS: &str = "locks";
 
 /// Identifies a volume, a run or a lock, in 32 hexadecimal digits.
@@ -96,7 +97,7 @@ pub(crate) fn pack(volume: Id, run: Id, number: u32) -> String {
 }
 
 pub(crate) fn segments(journal: Id) -> String {
-    format!("journal/{journal}")
+    format!("{JOURNALS}/{journal}")
 }
 
 pub(crate) fn journal_packs(journal: Id) -> String {

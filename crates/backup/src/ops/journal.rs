@@ -69,6 +69,24 @@ impl Repository {
         self.segment(Position { number: self.last_number(position).await?, ..position }).await
     }
 
+    /// The last readable segment of each journal whose checkpoints are all missing. A deletion removes the segments first.
+    #[doc(hidden)]
+    pub async fn stranded_segments(&self) -> Result<Vec<Segment>> {
+        // In this order, because a journal's first checkpoint is written before its segments.
+        let (folders, names) = (self.store.folders(layout::JOURNALS).await?, self.names().await?);
+        let mut found = Vec::new();
+        for start in folders.iter().filter_map(|folder| Some(Position { journal: Id::parse(folder)?, number: 0 })) {
+            let suffix = start.suffix();
+            if !names.iter().any(|name| name.as_str().ends_with(&suffix)) {
+                match self.last_segment(start).await {
+                    Err(error) if error.is_damage() => {}
+                    last => found.extend(last?),
+                }
+            }
+        }
+        Ok(found)
+    }
+
     async fn last_number(&self, position: Position) -> Result<u64> {
         let (mut entries, mut number) = (self.store.list(&layout::segments(position.journal)), 0);
         while let Some(entry) = entries.try_next().await? {

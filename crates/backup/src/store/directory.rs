@@ -1,12 +1,12 @@
 //! A repository in a directory. Each object is a file, written under a temporary name and renamed.
 
-use std::fs::{self, DirBuilder, File, Permissions};
+use std::fs::{self, File, Permissions};
 use std::io::{self, ErrorKind, Read as _, Seek as _, SeekFrom, Write as _};
-use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _};
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
-use rustix::fs::{OFlags, fcntl_setfl};
+use rustix::fs::{Mode, OFlags, fcntl_setfl};
 use rustix::io::Errno;
 
 use super::backend::{Backend, Cause, Cursor, Entry, Listed, Page, Payload, Reply};
@@ -160,11 +160,33 @@ fn make_private(folder: &Path) {
 }
 
 fn create_durably(folder: &Path, mode: u32) -> io::Result<()> {
-    let missing = folder.ancestors().take_while(|ancestor| !ancestor.exists()).count();
-    if missing > 0 {
-        DirBuilder::new().recursive(true).mode(mode).create(folder).map_err(not_a_conflict)?;
+    let missing = Vec::from_iter(folder.ancestors().take_while(|it| !it.as_os_str().is_empty() && !it.exists()));
+    for path in missing.into_iter().rev() {
+        let Some(name) = path.file_name() else { continue };
+        let parent = File::open(path.parent().filter(|it| !it.as_os_str().is_empty()).unwrap_or(Path::new(".")))?;
+        match rustix::fs::mkdirat(&parent, name, Mode::from_raw_mode(mode)) {
+            Err(Errno::EXIST) if path.is_dir() => {}
+            result => {
+                result.map_err(|errno| not_a_conflict(errno.into()))?;
+                let flags = OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+                inherit_owner(&rustix::fs::openat(&parent, name, flags, Mode::empty())?.into(), &parent);
+            }
+        }
+        parent.sync_all()?;
     }
-    folder.ancestors().skip(1).take(missing).try_for_each(|parent| File::open(parent)?.sync_all())
+    Ok(())
+}
+
+/// Gives something new to the owner of its folder, so that a command of root does not lock that user out. It must have
+/// been created through `folder`, because that user can replace any part of a path with a link.
+fn inherit_owner(new: &File, folder: &File) {
+    if rustix::process::geteuid().is_root()
+        && let Ok(owner) = folder.metadata()
+        && owner.uid() != 0
+    {
+        // Some file systems have no owners, or do not trust root.
+        _ = std::os::unix::fs::fchown(new, Some(owner.uid()), Some(owner.gid()));
+    }
 }
 
 /// Only the final name of an object may be reported as existing.
@@ -175,10 +197,13 @@ fn not_a_conflict(error: io::Error) -> io::Error {
 fn put(path: &Path, payload: &Payload, mode: u32, if_absent: bool) -> io::Result<()> {
     let folder = path.parent().ok_or(ErrorKind::InvalidInput)?;
     create_durably(folder, mode)?;
-    let mut temporary = path.as_os_str().to_owned();
-    temporary.push(format!("#{}", u128::from_le_bytes(Id::random().0) as u32));
-    let file =
-        File::options().write(true).create_new(true).mode(mode & 0o666).open(&temporary).map_err(not_a_conflict)?;
+    let mut name = path.file_name().ok_or(ErrorKind::InvalidInput)?.to_owned();
+    name.push(format!("#{}", u128::from_le_bytes(Id::random().0) as u32));
+    let (temporary, folder) = (folder.join(&name), File::open(folder)?);
+    let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
+    let file = rustix::fs::openat(&folder, &name, flags, Mode::from_raw_mode(mode & 0o666));
+    let file = File::from(file.map_err(|errno| not_a_conflict(errno.into()))?);
+    inherit_owner(&file, &folder);
     let publish = || {
         write(&file, payload)?;
         file.sync_all()?;
@@ -190,7 +215,7 @@ fn put(path: &Path, payload: &Payload, mode: u32, if_absent: bool) -> io::Result
         }
     };
     publish().inspect_err(|_| _ = fs::remove_file(&temporary))?;
-    File::open(folder)?.sync_all()
+    folder.sync_all()
 }
 
 fn write(mut file: &File, payload: &Payload) -> io::Result<()> {
@@ -253,6 +278,20 @@ fn list(folder: &Path, prefix: &str, what: Listed, depth: u32, entries: &mut Vec
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn root_gives_new_objects_to_the_owner_of_the_repository() {
+        let root = tempfile::tempdir().unwrap();
+        if std::os::unix::fs::chown(root.path(), Some(4711), Some(4712)).is_err() {
+            return eprintln!("SKIPPED: only root can give files away");
+        }
+        let object = root.path().join("data/volume/pack");
+        put(&object, &Payload(vec![Bytes::from_static(b"x")]), 0o700, true).unwrap();
+        for path in object.ancestors().take(3) {
+            let metadata = path.metadata().unwrap();
+            assert_eq!((metadata.uid(), metadata.gid()), (4711, 4712), "{}", path.display());
+        }
+    }
 
     #[test]
     fn only_errors_of_the_medium_can_be_damage() {

@@ -3,7 +3,7 @@
 //! A process writes its lock and then lists the others, so of two rivals at least one sees the
 //! other. Ages are differences between the store's own timestamps, so clients' clocks may disagree.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::fs::MetadataExt;
 use std::pin::pin;
 use std::sync::{Arc, LazyLock, Mutex};
@@ -126,6 +126,10 @@ impl Renewed {
     }
 }
 
+/// When each lock with a date in the future was first seen with that date. The store's clock has gone back, so only the
+/// lack of a renewal shows that its holder is dead.
+type Postdated = BTreeMap<(Id, i64), Instant>;
+
 /// A lock that is renewed until it is released or dropped.
 pub(crate) struct Lease {
     store: Store,
@@ -146,14 +150,14 @@ impl Lease {
         progress: OnProgress<'_>,
     ) -> Result<Self> {
         let began = Instant::now();
-        let mut kept = None;
+        let (mut kept, mut postdated) = (None, Postdated::new());
         let mut pause = expiry / 600;
         loop {
             let lease = match kept.take() {
                 Some(lease) => lease,
                 None => Self::write(store, volume, kind, expiry).await?,
             };
-            let rival = match lease.rival().await {
+            let rival = match lease.rival(&mut postdated).await {
                 Ok(None) => return Ok(lease),
                 Ok(Some(rival)) => rival,
                 Err(error) => {
@@ -193,7 +197,7 @@ impl Lease {
     }
 
     /// Returns the path of a live lock that conflicts with this one, and removes dead locks.
-    async fn rival(&self) -> Result<Option<String>> {
+    async fn rival(&self, postdated: &mut Postdated) -> Result<Option<String>> {
         let entries: Vec<Entry> = self.store.list(LOCKS).try_collect().await?;
         let locks: Vec<(Name, i64)> =
             entries.iter().filter_map(|entry| Some((Name::parse(&entry.name)?, entry.modified_ms))).collect();
@@ -203,7 +207,9 @@ impl Lease {
             if name.id == self.name.id {
                 continue;
             }
-            if now.saturating_sub(modified) > self.expiry.as_millis() as i64 {
+            let is_unrenewed = modified > now
+                && postdated.entry((name.id, modified)).or_insert_with(Instant::now).elapsed() > self.expiry;
+            if is_unrenewed || now.saturating_sub(modified) > self.expiry.as_millis() as i64 {
                 dead.push(name.path());
             } else if name.volume == self.name.volume && self.name.kind.conflicts_with(name.kind) {
                 if name.is_abandoned() {

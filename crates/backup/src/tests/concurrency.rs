@@ -88,20 +88,28 @@ async fn a_backup_that_cannot_renew_its_lock_does_not_commit() {
 
 #[tokio::test(start_paused = true)]
 async fn the_lock_of_another_machine_blocks_until_it_expires() {
-    let [first, ..] = history();
+    let [first, second, ..] = history();
     let directory = tempfile::tempdir().unwrap();
     let settings = settings(directory.path().to_str().unwrap(), false);
-    let repository = Repository::connect(&settings, tuning(), true).await.unwrap();
+    let mut repository = Repository::connect(&settings, tuning(), true).await.unwrap();
     let volume = repository.codec.volume(&first.info.volume_id);
     let path = format!("locks/{volume}.sweep.{}.1.{}", Id::random(), Id::random());
     repository.store.put(&path, "lock").await.unwrap();
     let file = std::fs::File::open(directory.path().join(&path)).unwrap();
 
-    file.set_modified(SystemTime::now() + Duration::from_secs(3600)).unwrap();
+    // The paused clock of this test does not age the file.
     assert!(matches!(create(&repository, &first).await, Err(Error::Locked(holder)) if holder == path));
     file.set_modified(SystemTime::now() - Duration::from_secs(62)).unwrap();
     create(&repository, &first).await.unwrap();
     assert!(!directory.path().join(&path).exists());
+
+    repository.store.put(&path, "lock").await.unwrap();
+    let file = std::fs::File::open(directory.path().join(&path)).unwrap();
+    file.set_modified(SystemTime::now() + Duration::from_secs(3600)).unwrap();
+    repository.lock_wait = Duration::from_secs(120);
+    let began = tokio::time::Instant::now();
+    create(&repository, &second).await.unwrap();
+    assert!(began.elapsed() >= Duration::from_secs(60), "a lock from the future expires once nobody has renewed it");
 }
 
 #[tokio::test(start_paused = true)]

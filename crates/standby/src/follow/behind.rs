@@ -81,6 +81,9 @@ pub async fn newer_state(settings: &Settings, volumes: &[Volume], origins: &[Ori
     if damage.is_none() {
         damage = damaged_backup(&repository, &catalog, &origins, position, instant_ms).await?;
     }
+    if damage.is_none() {
+        damage = lost_checkpoint(&repository, &origins, position, instant_ms).await?;
+    }
     match damage.or_else(|| doubt(&catalog, &origins, step, None)) {
         Some(error) if newer_ms.is_none() => Err(error),
         _ => Ok(newer_ms),
@@ -114,6 +117,23 @@ async fn damaged_backup(
         }
     }
     Ok(None)
+}
+
+/// The missing checkpoint of another journal that has a later state of one of the volumes.
+async fn lost_checkpoint(
+    repository: &Repository,
+    origins: &[Origin],
+    end: Option<Position>,
+    end_ms: u64,
+) -> Result<Option<Error>> {
+    let is_own = |track: &Track| origins.iter().any(|origin| origin.volume_id.as_ref() == Some(&track.volume_id));
+    let is_later = |last: &Segment| {
+        let is_followed = end.is_some_and(|end| end.suffix() == last.position.suffix());
+        !is_followed && last.taken_ms > end_ms && last.volumes.iter().any(is_own)
+    };
+    let last = repository.stranded_segments().await?.into_iter().find(is_later);
+    Ok(last
+        .map(|last| ballast_backup::Error::Missing { object: format!("backups/*{}", last.position.suffix()) }.into()))
 }
 
 /// `None` at the end of the journal. A gap before its end is damage.

@@ -13,8 +13,8 @@ pub(super) struct Lineage {
     /// The volume's newest snapshot in a journal that the repository knows, with that journal's ancestry.
     last: Option<(Position, Ancestry)>,
     since_ms: u64,
-    /// The journals in the repository, oldest first. A journal without a known parent replaces them all.
-    existing: Vec<Position>,
+    /// The journals in the repository, oldest first. A journal without a known parent replaces them all, and their ancestors.
+    existing: Vec<(Position, Ancestry)>,
     /// Empty for a checkpoint that an earlier run has begun.
     pub(super) earlier: EarlierBackups,
 }
@@ -38,7 +38,7 @@ impl Lineage {
         let Some(index) = held.iter().rposition(|(own, _)| is_known(*own)) else {
             let mut by_date = checkpoints.to_vec();
             by_date.sort_by_key(|checkpoint| checkpoint.snapshot.taken_ms);
-            let existing = by_date.iter().filter_map(|checkpoint| checkpoint.journal()).collect();
+            let existing = by_date.iter().filter_map(|it| Some((it.journal()?, Ancestry::of(it)))).collect();
             return Ok(Self { last: None, since_ms, existing, earlier: EarlierBackups::default() });
         };
         let (last, is_continuous) = held[index];
@@ -68,13 +68,7 @@ impl Lineage {
         let mut ancestry = match self.last.clone() {
             Some((last, ancestry)) if last.suffix() == position.suffix() => ancestry,
             Some((last, ancestry)) => ancestry.after(last),
-            None => self.existing.iter().fold(Ancestry::since(taken_ms), |ancestry, other| {
-                if other.suffix() == position.suffix() || ancestry.has(*other) {
-                    ancestry
-                } else {
-                    ancestry.after(*other)
-                }
-            }),
+            None => self.existing.iter().fold(Ancestry::since(taken_ms), |it, other| it.replacing(other, position)),
         };
         ancestry.since_ms = self.since_ms.min(taken_ms);
         ancestry

@@ -73,6 +73,7 @@ pub async fn ship_until(
         end: Mutex::default(),
         control,
         was_written: AtomicBool::new(false),
+        was_opened: AtomicBool::new(false),
     };
     let mut failures = 0;
     loop {
@@ -83,6 +84,20 @@ pub async fn ship_until(
         }
         failures = if shipper.progress.borrow().instant_ms == before { failures + 1 } else { 0 };
         shipper.failed(error, failures).await?;
+    }
+}
+
+/// Whether another source has uploaded newer states of this volume to `stream`, so that a shipper would be refused.
+pub async fn has_diverged(repository: &Repository, shipment: Shipment, stream: &str) -> Result<bool> {
+    let (volume, prefix) = (shipment.volume.clone(), capture::prefix(stream));
+    let before = capture::positions(&volume.view().await?, &prefix);
+    if before.is_empty() {
+        return Ok(false);
+    }
+    match (Checkpoints { repository, shipments: &[shipment], stream }).lineages().await {
+        // The newer uploads are the volume's own if its shipper has taken a snapshot meanwhile.
+        Err(Error::Diverged(_)) => Ok(capture::positions(&volume.view().await?, &prefix).last() == before.last()),
+        result => result.map(|_| false),
     }
 }
 
@@ -99,6 +114,8 @@ struct Shipper<'a> {
     control: watch::Receiver<Control>,
     /// A volume has changed although it was said to be unused.
     was_written: AtomicBool,
+    /// The repository has existed. If it has vanished, it may only be unmounted, and must not be replaced.
+    was_opened: AtomicBool,
 }
 
 /// Where a standby that is up to date waits.
@@ -182,10 +199,11 @@ impl Shipper<'_> {
     /// Succeeds only after a stop.
     async fn run(&self) -> Result<()> {
         let settings = &self.settings;
-        // A repository that has vanished may only be unmounted, and must not be replaced.
-        let has_stored = self.progress.borrow().instant_ms.is_some();
-        let repository =
-            if has_stored { Repository::open(settings).await? } else { Repository::open_or_init(settings).await? };
+        let repository = match self.was_opened.load(Ordering::Relaxed) {
+            true => Repository::open(settings).await?,
+            false => Repository::open_or_init(settings).await?,
+        };
+        self.was_opened.store(true, Ordering::Relaxed);
         let checkpoints =
             Checkpoints { repository: &repository, shipments: self.shipments, stream: &self.options.stream };
         let mut lineages = Box::pin(self.recover(&checkpoints)).await?;

@@ -9,6 +9,7 @@ use ballast_backup::volume::{BLOCK, Sink as _};
 use ballast_backup::{BackupInfo, CreateRequest, JOURNAL_LABEL, Position, Repository, Segment, Track};
 use ballast_backup_volume::{Overwrite, Revert, VolumeSink};
 use ballast_client::BlockDevice as _;
+use ballast_standby::internal::{Control, ship_until};
 use ballast_standby::{self as standby, Catalog, Cause, Error, Volume, now_ms};
 use tokio::time::sleep;
 
@@ -289,6 +290,28 @@ async fn a_shipper_notices_a_repository_that_is_unmounted_or_reverted() {
         let _follower = world.follow(&volumes, None);
         world.reach(&volumes, now_ms()).await;
     }
+}
+
+#[tokio::test]
+async fn a_shipper_does_not_replace_a_repository_that_is_unmounted_before_its_first_upload() {
+    let mut world = World::new(1).await;
+    world.write(0..32).await;
+    // Packs cannot be written below a dangling link.
+    _ = std::fs::remove_dir_all(world.path("repository/data"));
+    std::os::unix::fs::symlink("missing/data", world.path("repository/data")).unwrap();
+    let (mut settings, shipments, options) = world.shipping(50, NEVER, NEVER);
+    settings.retry_for = Some(Duration::ZERO);
+    let reports = std::sync::atomic::AtomicU32::new(0);
+    let (stop, control) = tokio::sync::watch::channel(Control::default());
+    let unmount = |_: &standby::Report| match reports.fetch_add(1, std::sync::atomic::Ordering::Relaxed) {
+        0 => {
+            std::fs::rename(world.path("repository"), world.path("away")).unwrap();
+            std::fs::create_dir(world.path("repository")).unwrap();
+        }
+        _ => _ = stop.send_replace(Control::new(true, false)),
+    };
+    Box::pin(ship_until(&settings, &shipments, &options, &unmount, control)).await.unwrap_err();
+    assert!(!world.path("repository/repository.json").exists());
 }
 
 #[tokio::test]

@@ -9,7 +9,7 @@ use std::time::Duration;
 use ballast_backup::volume::{BLOCK, Sink, VolumeError};
 use ballast_backup::{BackupInfo, Repository, Settings};
 use ballast_client::BlockDevice as _;
-use ballast_standby::internal::{Control, newer_state, ship_until};
+use ballast_standby::internal::{Control, has_diverged, newer_state, ship_until};
 use ballast_standby::{self as standby, Catalog, Cause, Report, Volume};
 use ballast_test_support::Rng;
 use bytes::Bytes;
@@ -183,6 +183,10 @@ impl Model {
             shipment.volume = Volume::new(shipment.volume.id(), vec![site.pool.clone()]);
         }
         site.target(&shipments[0].volume).await.write(0, vec![9; BLOCK as usize].into(), true).await.unwrap();
+        let is_outdated =
+            async |shipment| has_diverged(&self.world.repository, shipment, &options.stream).await.unwrap();
+        assert!(is_outdated(shipments[0].clone()).await, "rule 2: a copy may be backed up");
+        assert!(!is_outdated(self.world.shipping(NEVER, NEVER, 0).1.remove(0)).await, "the source counts as a copy");
         let control = watch::channel(Control::new(true, false)).1;
         let refusal = Box::pin(ship_until(&settings, &shipments, &options, &|_| {}, control)).await.err();
         assert_eq!(refusal.map(|error| error.cause()), Some(Cause::Ambiguous), "rule 2: a copy has uploaded");

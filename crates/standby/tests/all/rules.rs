@@ -92,6 +92,24 @@ async fn a_stop_uploads_the_last_writes_and_a_stopped_standby_knows_that_it_lack
 }
 
 #[tokio::test]
+async fn a_stopped_standby_notices_a_later_journal_whose_checkpoint_is_missing() {
+    let mut world = World::new(1).await;
+    ship_once(&world).await.unwrap();
+    let volumes = world.standby().await;
+    let follower = world.follow(&volumes, None);
+    world.reach(&volumes, 0).await;
+    drop(follower);
+
+    world.write(3..9).await;
+    let ((source, shipments, options), last) = (world.shipping(NEVER, NEVER, NEVER), Control::new(true, true));
+    Box::pin(ship_until(&source, &shipments, &options, &|_| {}, watch::channel(last).1)).await.unwrap();
+    let newest = checkpoints(&world).await.pop().unwrap();
+    std::fs::remove_file(world.path(&format!("repository/backups/{}", newest.name))).unwrap();
+    let found = newer_state(&settings(world.path(LINKS[1])), &volumes, &[origin("disk0.".into())]).await;
+    assert_eq!(found.map_err(|error| error.cause()), Err(Cause::Damaged));
+}
+
+#[tokio::test]
 async fn a_source_that_lacks_the_newest_uploads_does_not_replace_them() {
     let mut world = World::new(1).await;
     let before = world.here.snapshot(&world.sources[0]).await;
@@ -109,6 +127,18 @@ async fn a_source_that_lacks_the_newest_uploads_does_not_replace_them() {
     world.write(0..1).await;
     world.here.control().change_snapshot(request(&world.sources[0], Action::Rollback, user)).await.unwrap();
     ship_once(&world).await.unwrap();
+}
+
+#[tokio::test]
+async fn a_rollback_does_not_make_a_source_forget_its_expired_journals() {
+    let world = World::new(1).await;
+    let before = world.here.snapshot(&world.sources[0]).await;
+    let first = ship_once(&world).await.unwrap();
+    ship_once(&world).await.unwrap();
+    world.delete(&first).await;
+    world.here.control().change_snapshot(request(&world.sources[0], Action::Rollback, before)).await.unwrap();
+    let ancestry = ship_once(&world).await.unwrap().labels["ballast.ancestry"].clone();
+    assert!(ancestry.contains(&first.journal().unwrap().suffix()), "an image of that time would pass: {ancestry}");
 }
 
 #[tokio::test]

@@ -17,6 +17,7 @@ use super::list::printable;
 use super::local::LocalVolume;
 use super::plan::{Automatic, Known, checkpoint_prefix, default_name};
 use super::progress::Bar;
+use super::ship::refuse_outdated_copy;
 use super::status::was_shipped_to;
 use crate::cli::backup::CreateArgs;
 use crate::output::show;
@@ -75,7 +76,9 @@ pub(super) async fn run(args: CreateArgs) -> anyhow::Result<()> {
             settings.location
         );
     }
-    let automatic = Automatic::new(&repository_tags(&settings, &args.repository.repository));
+    let tags = repository_tags(&settings, &args.repository.repository);
+    refuse_outdated_copy(&volume.dir, &volume.name, (&repository, &tags[0])).await?;
+    let automatic = Automatic::new(&tags);
     let mut session = Session { settings, repository, volume, automatic, snapshots, known: own(&all) };
     let wanted = args.name.as_ref().map(BackupName::as_str);
 

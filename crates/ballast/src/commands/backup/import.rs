@@ -67,7 +67,7 @@ async fn fill(
     if let Some(protocol) = protocol {
         set_protocol(&volume.dir, volume.name.clone(), protocol).await?;
     }
-    let pools = new.pools.iter().map(|(id, pool)| (*id, volume.endpoint(pool))).collect();
+    let pools = volume.and_other_pools(new.pools.iter().map(|(id, pool)| (*id, volume.endpoint(pool))));
     let sink = VolumeSink::open(new.id, image.volume_size(), pools).await?;
     let bar = Bar::writing("importing");
     Ok(image.copy_to(&sink, &|at| bar.update(at)).await?)

@@ -70,6 +70,17 @@ impl LocalVolume {
         volume.replicas.iter().filter_map(|replica| locate(&replica.pool)).collect()
     }
 
+    /// The pools of a volume's replicas, and then all others, because a drain can move a replica while it is filled.
+    pub(super) fn and_other_pools(&self, own: impl IntoIterator<Item = (PoolId, Endpoint)>) -> Vec<(PoolId, Endpoint)> {
+        let mut pools = Vec::from_iter(own);
+        for pool in &self.status.pools {
+            let id = pool.id.as_ref().and_then(|id| id.parse().ok());
+            let other = id.filter(|id| pools.iter().all(|(known, _)| known != id));
+            pools.extend(other.map(|id| (id, self.endpoint(&pool.name))));
+        }
+        pools
+    }
+
     /// The volume's id, and the pools with its replicas.
     pub(super) fn locate(&self) -> anyhow::Result<(VolumeId, Vec<Endpoint>)> {
         let volume = self.report()?;
@@ -89,7 +100,7 @@ impl LocalVolume {
         let pools = self.pools(volume);
         // A volume that has lost its quorum is replaced instead.
         let has_quorum = 2 * pools.len() > volume.replicas.len();
-        (fits && has_quorum && backups::is_restoring(&self.dir, id, backup)).then_some((id, pools))
+        (fits && has_quorum && backups::is_restoring(&self.dir, id, backup)).then(|| (id, self.and_other_pools(pools)))
     }
 
     pub(super) fn endpoint(&self, pool: &str) -> Endpoint {

@@ -123,7 +123,7 @@ impl Restore {
             }
         }
         let new = begin_restore(&volume.dir, volume.name.clone(), snapshot.size, replicas, name).await?;
-        let pools = new.pools.iter().map(|(id, pool)| (*id, volume.endpoint(pool))).collect();
+        let pools = volume.and_other_pools(new.pools.iter().map(|(id, pool)| (*id, volume.endpoint(pool))));
         Ok((new.id, VolumeSink::resume(new.id, snapshot, pools).await))
     }
 
