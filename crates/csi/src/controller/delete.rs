@@ -124,6 +124,9 @@ pub(super) async fn collect(cluster: &Cluster, name: &str) -> Result<(), Status>
         if is_live(&volume) || is_kept || !read_or_empty::<Snapshots>(&volume)?.0.is_empty() {
             return Ok(());
         }
+        if !read_or_empty::<Snapshots>(&unrecorded::recover(cluster, &volume).await?)?.0.is_empty() {
+            return Ok(());
+        }
         let unchanged = Preconditions { uid: volume.uid(), resource_version: volume.resource_version() };
         cluster
             .volumes

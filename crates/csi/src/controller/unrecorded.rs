@@ -5,16 +5,13 @@ use std::collections::BTreeSet;
 use ballast_api::SnapshotId;
 use ballast_api::k8s::CStorVolume;
 use ballast_api::k8s::records::Record as _;
-use ballast_kubeutil::write::is_status;
-use kube::api::{ApiResource, DynamicObject, GroupVersionKind, ListParams};
-use kube::{Api, ResourceExt as _};
+use ballast_kubeutil::internal::contents::{self, Content};
+use kube::ResourceExt as _;
 use tonic::Status;
 
 use super::cluster::{Cluster, api_error};
-use super::records::{SnapshotRecord, SnapshotState, Snapshots, read_or_empty, split_snapshot_handle, volume_id};
+use super::records::{CLONE_PREFIX, SnapshotRecord, SnapshotState, Snapshots, read_or_empty, volume_id};
 use super::snapshots;
-
-const PAGE: u32 = 500;
 
 /// The names of the volume's snapshots that have a VolumeSnapshotContent which is not being deleted.
 pub(super) async fn wanted(cluster: &Cluster, volume: &str) -> Result<BTreeSet<String>, Status> {
@@ -23,35 +20,13 @@ pub(super) async fn wanted(cluster: &Cluster, volume: &str) -> Result<BTreeSet<S
 
 /// Those of [`wanted`] whose content an administrator has created for an existing snapshot.
 pub(super) async fn imported(cluster: &Cluster, volume: &str) -> Result<BTreeSet<String>, Status> {
-    wanted_by(cluster, volume, |content| content.data["spec"]["source"]["snapshotHandle"].is_string()).await
+    wanted_by(cluster, volume, |content| content.is_imported).await
 }
 
-async fn wanted_by(
-    cluster: &Cluster,
-    volume: &str,
-    counts: fn(&DynamicObject) -> bool,
-) -> Result<BTreeSet<String>, Status> {
-    let kind = ApiResource::from_gvk(&GroupVersionKind::gvk("snapshot.storage.k8s.io", "v1", "VolumeSnapshotContent"));
-    let contents: Api<DynamicObject> = Api::all_with(cluster.client.clone(), &kind);
-    let (mut params, mut names) = (ListParams::default().limit(PAGE), BTreeSet::new());
-    loop {
-        let page = contents.list(&params).await;
-        // The cluster has no snapshots.
-        if is_status(&page, 404) || is_status(&page, 403) {
-            return Ok(names);
-        }
-        let page = page.map_err(api_error)?;
-        for content in
-            page.items.iter().filter(|content| content.metadata.deletion_timestamp.is_none() && counts(content))
-        {
-            let handle = content.data["status"]["snapshotHandle"].as_str().and_then(split_snapshot_handle);
-            names.extend(handle.filter(|(source, _)| *source == volume).map(|(_, name)| name.to_owned()));
-        }
-        params.continue_token = page.metadata.continue_.filter(|token| !token.is_empty());
-        if params.continue_token.is_none() {
-            return Ok(names);
-        }
-    }
+async fn wanted_by(cluster: &Cluster, volume: &str, counts: fn(&Content) -> bool) -> Result<BTreeSet<String>, Status> {
+    let all = contents::of_volume(&cluster.client, volume).await.map_err(api_error)?;
+    let names = all.into_iter().filter(counts).map(|content| content.snapshot);
+    Ok(names.filter(|name| !name.starts_with(CLONE_PREFIX)).collect())
 }
 
 /// Adds the records of the snapshots that Kubernetes and the pools have. Returns the volume as it is then.

@@ -57,6 +57,11 @@ pub(super) enum Missing {
     Malformed(#[from] serde_json::Error),
     #[error("PersistentVolume {0} exists, so --as cannot apply")]
     Bound(String),
+    #[error(
+        "its PVC was deleted, so --as cannot apply; adopt it without --as, and then use `kubectl ballast undelete` or \
+         restore one of its snapshots"
+    )]
+    Deleted,
 }
 
 /// The objects of the volume. Some may exist already.
@@ -72,6 +77,9 @@ pub(super) fn objects(orphan: &Orphan, found: &Found, facts: &Facts) -> Result<V
     if !has_snapshots && !volume.annotations().contains_key(KEPT) {
         // It was deleted by accident: only a PVC or a PersistentVolume can have kept it.
         volume.annotations_mut().remove(SNAPSHOTS_ONLY);
+    }
+    if is_set(&volume, SNAPSHOTS_ONLY) && facts.claim.is_some() {
+        return Err(Missing::Deleted);
     }
     let mut all = Vec::from_iter(orphan.all("VolumeStandby").chain(orphan.all("VolumeHistory")).cloned());
     // A snapshot is described once, so its policy may have been changed since.

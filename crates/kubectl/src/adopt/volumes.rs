@@ -3,6 +3,7 @@
 use ballast_api::k8s::internal::orphan::{Found, Orphan, needs_its_volume};
 use ballast_api::k8s::records::volume_id;
 use ballast_api::k8s::{CStorPool, CStorVolume, labels};
+use ballast_kubeutil::internal::contents;
 use ballast_kubeutil::internal::reclaim::is_bound;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use k8s_openapi::api::storage::v1::{StorageClass, VolumeAttachment};
@@ -222,22 +223,35 @@ impl Run<'_> {
         Ok(())
     }
 
+    /// The kind and name of an object that needs the volume with this name.
+    async fn user_of(&self, name: &str) -> Result<Option<String>, Error> {
+        let needs_it = |one: &PersistentVolume| volume_name(one).is_some_and(|it| it == name) && needs_its_volume(one);
+        if let Some(persistent) = self.persistent_volumes().await?.into_iter().find(needs_it) {
+            return Ok(Some(format!("PersistentVolume {}", persistent.name_any())));
+        }
+        let list = async || contents::of_volume(&self.cluster.client, name).await;
+        let found = self.cluster.call("list volumesnapshotcontents", list).await?;
+        Ok(found.first().map(|content| format!("the snapshot of VolumeSnapshotContent {}", content.name)))
+    }
+
     /// Has the pools delete an orphan, and returns its name.
     pub(super) async fn purge(&self) -> Result<String, Error> {
         let refuse = |why: String| Err(Error::Recovery(why));
         let Some((Found { id, name, pools, .. }, _)) = self.orphans().await?.pop() else { return Ok(String::new()) };
         let owner = self.cluster.get(&self.cluster.within::<CStorVolume>(&self.namespace), &name).await?;
-        let needs_it = |one: &PersistentVolume| volume_name(one) == Some(&name) && needs_its_volume(one);
-        match (owner, self.persistent_volumes().await?.into_iter().find(needs_it)) {
-            (Some(owner), _) if volume_id(&owner) == Some(id) => return refuse(format!("volume {name} is no orphan")),
-            (None, Some(persistent)) => {
-                return refuse(format!("PersistentVolume {} needs the volume; delete it first", persistent.name_any()));
-            }
-            _ if pools.is_empty() => return refuse(String::from("its pools are unknown; adopt them first")),
-            _ if !self.args.yes => {
-                return refuse(format!("this destroys the data of volume {name}; add --yes to confirm"));
-            }
-            _ => {}
+        if owner.as_ref().is_some_and(|owner| volume_id(owner) == Some(id)) {
+            return refuse(format!("volume {name} is no orphan"));
+        }
+        // An applied copy of the orphan's CStorVolume has its name too, but no data.
+        let has_successor = owner.and_then(|owner| owner.status).is_some_and(|status| status.formed);
+        if !has_successor && let Some(user) = self.user_of(&name).await? {
+            return refuse(format!("{user} needs the volume; delete it first"));
+        }
+        if pools.is_empty() {
+            return refuse(String::from("its pools are unknown; adopt them first"));
+        }
+        if !self.args.yes {
+            return refuse(format!("this destroys the data of volume {name}; add --yes to confirm"));
         }
         let patch = json!({"metadata": {"annotations": {format!("{}{id}", labels::PENDING_DELETION): "true"}}});
         for pool in &pools {

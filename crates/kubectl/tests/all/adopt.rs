@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use ballast_api::k8s::attachments::DRIVER;
 use ballast_api::k8s::internal::orphan;
-use ballast_api::k8s::records::ADOPT;
+use ballast_api::k8s::records::{ADOPT, SNAPSHOTS_ONLY};
 use ballast_api::k8s::{BlockDevice, CStorPool, CStorVolume, StoragePoolClaim, VolumeHistory, labels};
 use ballast_apisim::{ApiSim, Fault};
 use ballast_kubectl::{Adopt, Options};
@@ -14,6 +14,7 @@ use clap::Parser;
 use k8s_openapi::api::core::v1::{ConfigMap, PersistentVolume, PersistentVolumeClaim};
 use k8s_openapi::api::storage::v1::{StorageClass, VolumeAttachment};
 use kube::ResourceExt as _;
+use kube::api::{ApiResource, DynamicObject, GroupVersionKind, Patch};
 use serde_json::{Value, from_value, json};
 use tokio::time::timeout;
 
@@ -50,6 +51,12 @@ fn description() -> Vec<Value> {
     (volume["metadata"]["annotations"], volume["spec"]["capacity"]) = (annotations, json!("1Ki"));
     let secret = json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"namespace": "shop", "name": "planted"}});
     vec![volume, persistent(), claim("pvc-1"), secret]
+}
+
+fn saved_copy() -> Value {
+    let mut volume = description().remove(0);
+    volume["metadata"]["namespace"] = json!("openebs");
+    volume
 }
 
 fn orphaned(objects: &[Value]) -> ApiSim {
@@ -167,11 +174,32 @@ async fn a_purge_needs_a_confirmation_and_no_persistent_volume() {
     sim.insert(&CStorPool::new("a", Default::default())).unwrap();
     sim.insert::<PersistentVolume>(&from_value(persistent()).unwrap()).unwrap();
     assert!(run(&sim, "pvc-1 --purge --yes").await.contains("needs the volume"));
+    sim.insert::<CStorVolume>(&from_value(saved_copy()).unwrap()).unwrap();
+    assert!(run(&sim, "pvc-1 --purge --yes").await.contains("needs the volume"));
     sim.delete::<PersistentVolume>("", "pvc-1");
+
+    sim.cluster_scoped("snapshot.storage.k8s.io", "volumesnapshotcontents");
+    let kind = ApiResource::from_gvk(&GroupVersionKind::gvk("snapshot.storage.k8s.io", "v1", "VolumeSnapshotContent"));
+    let contents = kube::Api::<DynamicObject>::all_with(sim.client("test"), &kind);
+    contents.create(&Default::default(), &DynamicObject::new("content", &kind).data(json!({}))).await.unwrap();
+    let status = Patch::Merge(json!({"status": {"snapshotHandle": "pvc-1@s"}}));
+    contents.patch_status("content", &Default::default(), &status).await.unwrap();
+    assert!(run(&sim, "pvc-1 --purge --yes").await.contains("VolumeSnapshotContent content needs the volume"));
+    contents.delete("content", &Default::default()).await.unwrap();
+
     assert!(run(&sim, "pvc-1 --purge").await.contains("add --yes"));
     assert!(sim.list::<CStorPool>()[0].annotations().is_empty());
     run(&sim, "pvc-1 --purge --yes").await;
     assert!(sim.list::<CStorPool>()[0].annotations().contains_key(&format!("{}{ID}", labels::PENDING_DELETION)));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_kept_orphan_is_not_adopted_under_a_name_that_it_would_not_get() {
+    let mut volume = description().remove(0);
+    volume["metadata"]["annotations"] = json!({SNAPSHOTS_ONLY: "true", "openebs.io/kept": r#"{"deletedS":1}"#});
+    let sim = orphaned(&[volume]);
+    assert!(run(&sim, "pvc-1 --as shop/rescued").await.contains("kubectl ballast undelete"));
+    assert!(sim.list::<CStorVolume>().is_empty());
 }
 
 #[tokio::test(start_paused = true)]

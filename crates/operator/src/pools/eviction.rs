@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use ballast_api::control::ReplicaStatus;
 use ballast_api::k8s::{CStorPool, CStorVolume};
 use kube::ResourceExt as _;
 
@@ -71,12 +72,25 @@ fn own_rule(pool: &CStorPool, needed_by: Option<&String>, context: &Context) -> 
     if node.is_some_and(|node| context.is_ephemeral(&node)) && (awaits_record || may_hold_data(pool, context)) {
         return Rule::WhenEmpty;
     }
-    match (departure, needed_by) {
+    // Nothing shows whether a pod uses an orphan. One with fewer than three voters stops without this pool.
+    let is_fragile = |orphan: &ReplicaStatus| orphan.members.iter().filter(|member| member.voter).count() < 3;
+    let orphan = served_orphans(&pool.name_any(), context).into_iter().find(is_fragile).map(|orphan| orphan.name);
+    match (departure, needed_by.or(orphan.as_ref())) {
         (Some(Departure::Emptied | Departure::NodeGone), _) => Rule::Departed,
         _ if allows_eviction(pool) => Rule::Allowed,
         (_, Some(volume)) => Rule::Refused(Blocker::InUse(volume.clone())),
         (_, None) => Rule::InTurn,
     }
+}
+
+/// The pool's replicas of volumes that have a target, but no CStorVolume.
+pub(super) fn served_orphans(pool: &str, context: &Context) -> Vec<ReplicaStatus> {
+    let is_served_orphan = |replica: &&ReplicaStatus| {
+        context.cached(&context.volumes, &replica.name).is_none()
+            && context.cached(&context.deployments, &format!("{}-target", replica.name)).is_some()
+    };
+    let observation = context.observations.last(pool);
+    observation.iter().flat_map(|observation| &observation.status.replicas).filter(is_served_orphan).cloned().collect()
 }
 
 /// The pools of the volumes that lack a healthy replica, each with the first such volume.

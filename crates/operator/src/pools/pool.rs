@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ballast_api::control::{PoolStatus, ReplicaStatus};
+use ballast_api::control::PoolStatus;
 use ballast_api::k8s::conditions::{IMPAIRED, problem};
 use ballast_api::k8s::config::{Config, PoolSettings};
 use ballast_api::k8s::pool::CStorPoolStatus;
@@ -22,6 +22,7 @@ use tokio::time::Instant;
 
 use super::conditions::{FULL, clock_skew, conditions, holds_orphaned_data, nearly_full_warning};
 use super::devices::{bind_devices, release_devices, release_replaced};
+use super::eviction::served_orphans;
 use super::replicas::finalize_ownerless;
 use super::status::{ObservedState, status};
 use super::{deletions, departure, mirrors, objects, outage, storage_network};
@@ -371,13 +372,7 @@ fn cordon_blocker(pool: &CStorPool, context: &Context) -> Option<String> {
 /// another pool of those volumes is unresponsive, so their recorded health may be stale.
 fn restart_blocker(name: &str, context: &Context) -> Option<String> {
     // Nothing shows whether an orphan has its other replicas.
-    let is_served_orphan = |replica: &&ReplicaStatus| {
-        context.cached(&context.volumes, &replica.name).is_none()
-            && context.cached(&context.deployments, &format!("{}-target", replica.name)).is_some()
-    };
-    let observation = context.observations.last(name);
-    if let Some(orphan) = observation.iter().flat_map(|observation| &observation.status.replicas).find(is_served_orphan)
-    {
+    if let Some(orphan) = served_orphans(name, context).first() {
         return Some(format!("volume {} is served without a CStorVolume; adopt or purge it", orphan.name));
     }
     let volumes: BTreeSet<String> =

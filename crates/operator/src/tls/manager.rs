@@ -199,7 +199,9 @@ impl CertificateManager {
             (Err(error), None) => return Err(error),
         };
         let volumes = self.volumes.state();
-        let live = volumes.iter().filter(|volume| volume.metadata.deletion_timestamp.is_none());
+        // An applied copy of a CStorVolume is not formed, and must not replace the certificate of its orphan's target.
+        let is_formed = |volume: &CStorVolume| volume.status.as_ref().is_some_and(|status| status.formed);
+        let live = volumes.iter().filter(|volume| volume.metadata.deletion_timestamp.is_none() && is_formed(volume));
         let targets = live.filter_map(|volume| Some(Holder::target(volume, volume_id(volume).ok()?)));
         let mut targets: Vec<Holder> = targets.collect();
         let deployments = self.deployments.state();

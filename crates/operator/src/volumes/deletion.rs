@@ -7,7 +7,7 @@ use ballast_api::k8s::undelete::KEPT;
 use ballast_api::k8s::{CStorVolume, CStorVolumeReplica, labels};
 use ballast_kubeutil::finalizer;
 use ballast_kubeutil::internal::definition::Definition;
-use ballast_kubeutil::internal::reclaim;
+use ballast_kubeutil::internal::{contents, reclaim};
 use k8s_openapi::api::apps::v1::Deployment;
 use k8s_openapi::api::core::v1::{ConfigMap, PersistentVolume, PersistentVolumeClaim, Secret, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
@@ -74,7 +74,8 @@ async fn reason_to_keep(
         // The cache may not show yet that it is released.
         persistent.extend(api::get(&Api::<PersistentVolume>::all(context.client.clone()), &cached.name_any()).await?);
     }
-    let has_snapshots = usage::snapshots(volume).is_none_or(|all| all.values().any(|one| one["state"] != "deleting"));
+    let has_snapshots = usage::snapshots(volume).is_none_or(|all| all.values().any(|one| one["state"] != "deleting"))
+        || contents::of_volume(&context.client, &name).await?.iter().any(|content| !content.is_member);
     let needs_it = |one: &PersistentVolume| needs_its_volume(one) || reclaim::is_copy(one, volume);
     // A provisioner has deleted it for good, so it would go anyway.
     let is_reclaimed = !volume.annotations().contains_key(KEPT)

@@ -81,6 +81,19 @@ async fn the_only_replica_of_an_attached_volume_moves_before_its_pool_may_be_evi
 }
 
 #[tokio::test(start_paused = true)]
+async fn the_only_replica_of_a_served_orphan_is_not_evicted() {
+    let (cluster, operator) = with_pods("ab", 1).await;
+    let node = cluster.nodes_of("pvc-1");
+    cluster.bind("pvc-1", "Delete");
+    sleep(Duration::from_secs(5)).await;
+    cluster.sim.delete::<CStorVolume>(NAMESPACE, "pvc-1");
+    cluster.until("it is an orphan", |c| c.orphans().len() == 1).await;
+    sleep(Duration::from_secs(60)).await;
+    assert!(!may_evict(&cluster, &node) && may_evict(&cluster, if node == "node1" { "node2" } else { "node1" }));
+    operator.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_drain_that_would_break_a_quorum_is_refused_with_the_reason_until_it_is_overridden() {
     let (cluster, operator) = with_pods("ab", 2).await;
     cluster.data_plane.log_in("iqn.in-tree");

@@ -8,6 +8,8 @@ use ballast_apisim::Fault;
 use k8s_openapi::api::apps::v1::Deployment;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use kube::ResourceExt as _;
+use kube::api::{ApiResource, DynamicObject, GroupVersionKind, Patch};
+use serde_json::json;
 use tokio::time::sleep;
 
 use crate::support::{Cluster, NAMESPACE, Operator};
@@ -79,6 +81,23 @@ async fn the_data_goes_only_if_nothing_needs_it_or_the_administrator_insists() {
         assert_eq!(left, if stays { (3, 1, true) } else { (0, 0, false) }, "{name}");
         operator.stop().await;
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_snapshot_that_its_volume_does_not_list_keeps_the_data() {
+    let (cluster, operator) = bound("Delete").await;
+    cluster.sim.cluster_scoped("snapshot.storage.k8s.io", "volumesnapshotcontents");
+    let kind = ApiResource::from_gvk(&GroupVersionKind::gvk("snapshot.storage.k8s.io", "v1", "VolumeSnapshotContent"));
+    let contents = kube::Api::<DynamicObject>::all_with(cluster.sim.client("test"), &kind);
+    contents.create(&Default::default(), &DynamicObject::new("content", &kind).data(json!({}))).await.unwrap();
+    let status = Patch::Merge(json!({"status": {"snapshotHandle": "pvc-1@s"}}));
+    contents.patch_status("content", &Default::default(), &status).await.unwrap();
+    unbind(&cluster);
+    cluster.sim.delete::<CStorVolume>(NAMESPACE, VOLUME);
+    cluster.until("the object is gone", |c| c.phase(VOLUME) == "none").await;
+    sleep(Duration::from_secs(30)).await;
+    assert_eq!((cluster.data_plane.replica_count(), cluster.orphans().len()), (3, 1));
+    operator.stop().await;
 }
 
 #[tokio::test(start_paused = true)]

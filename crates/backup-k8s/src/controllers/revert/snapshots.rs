@@ -95,7 +95,12 @@ pub(super) async fn resolve(context: &Context, snapshot: &DynamicObject, volume:
     let content = content.ok_or_else(|| Error::Failed(format!("VolumeSnapshot {name} is not bound to its content")))?;
     let handle = content.data["status"]["snapshotHandle"].as_str().ok_or_else(unready)?;
     match handle.split_once('@').filter(|_| content.data["spec"]["driver"] == DRIVER) {
-        Some((of, name)) if of == volume.name_any() => record::taken(volume, name).ok_or_else(unready),
+        Some((of, own)) if of == volume.name_any() => record::taken(volume, own).ok_or_else(|| {
+            Error::Waiting(format!(
+                "CStorVolume {of} does not list VolumeSnapshot {name} as ready yet; if an older copy of that object was \
+                 applied, restore the snapshot into a new PVC once, which lists it again"
+            ))
+        }),
         _ => Err(Error::Failed(format!(
             "VolumeSnapshot {name} is not a snapshot of this PVC's volume; restore it into a new PVC instead"
         ))),

@@ -141,6 +141,12 @@ async fn a_snapshot_that_an_older_copy_of_its_volume_lacks_keeps_the_volume() {
     let record = crate::controller::snapshots::find(&world.controller(), "v", "s").await.unwrap();
     assert!(record.is_some_and(|record| record.taken().is_some()));
 
+    let forget = |volume: &mut CStorVolume| _ = volume.annotations_mut().remove("openebs.io/snapshots");
+    world.sim.edit(NS, "v", forget).unwrap();
+    delete::collect(&world.controller(), "v").await.unwrap();
+    let record = crate::controller::snapshots::find(&world.controller(), "v", "s").await.unwrap();
+    assert!(record.is_some(), "a copy that is applied after the volume's deletion loses no snapshot either");
+
     for is_needed in [true, false] {
         delete::snapshot(&world.controller(), "v@s").await.unwrap();
         let record = crate::controller::snapshots::find(&world.controller(), "v", "s").await.unwrap();
