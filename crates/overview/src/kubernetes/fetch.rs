@@ -17,7 +17,7 @@ const PAGE: u32 = 500;
 #[non_exhaustive]
 pub enum FetchError {
     /// For a list, this means that the kind's CRD is not installed.
-    #[error("not found; the CRD may not be installed")]
+    #[error("not found; the CRD may not be installed. If it was deleted, see docs/operate/recovery.md")]
     NotFound,
     /// The server's message names the user and the missing permission.
     #[error("permission denied: {0}")]
