@@ -8,19 +8,22 @@ use ballast_backup::{BackupInfo, BackupName, CreateRequest, Created, Error, Know
 use ballast_backup_volume::{PoolSource, Selector};
 use ballast_local::backups::{self, BackupRecord};
 use ballast_local::datadir::DataDir;
+use ballast_local::names::VolumeName;
 use ballast_local::report::SnapshotReport;
+use ballast_standby::Shipment;
+use ballast_standby::internal::has_diverged;
 use indicatif::HumanBytes;
 use jiff::Timestamp;
 use serde::Serialize;
 
 use super::list::printable;
 use super::local::LocalVolume;
-use super::plan::{Automatic, Known, checkpoint_prefix, default_name};
+use super::plan::{Automatic, Known, checkpoint_prefix, default_name, stream};
 use super::progress::Bar;
-use super::ship::refuse_outdated_copy;
 use super::status::was_shipped_to;
 use crate::cli::backup::CreateArgs;
-use crate::output::show;
+use crate::commands::continuous::{connect, locate};
+use crate::output::{command, show};
 
 /// The base may be a shipper's snapshot, and vanish during the upload. At most two of those precede the backup's own
 /// snapshot, so the last attempt builds on the previous backup of this command.
@@ -107,6 +110,28 @@ pub(super) async fn run(args: CreateArgs) -> anyhow::Result<()> {
     let followed_by = created.get(1).map(|current| &current.backup);
     let report = Report { backup: &created[0].backup, resumed_bytes: created[0].resumed_bytes, followed_by };
     show(&report, args.read.output, |_| created.iter().map(summary).collect())
+}
+
+/// Fails for a copy of a shipped volume that lacks the newest uploads. A standby would go back to a backup of it.
+async fn refuse_outdated_copy(
+    dir: &DataDir,
+    name: &VolumeName,
+    (repository, tag): (&Repository, &str),
+) -> anyhow::Result<()> {
+    for volume in connect(dir, &locate(dir, std::slice::from_ref(name)).await?) {
+        match has_diverged(repository, Shipment::new(volume, checkpoint_prefix(name.as_str())), &stream(tag)).await {
+            Ok(false) => {}
+            Ok(true) => bail!(
+                "the repository has newer uploads of volume {name} than this machine has made, so the volume is a copy or \
+                 was restored, and a standby would go back to this backup; use another repository, or run `{}` to \
+                 replace those uploads",
+                command(dir, &format!("backup unship {name}"))
+            ),
+            // A backup matters more than this check.
+            Err(error) => tracing::warn!(%error, "cannot compare the volume with its continuous backup"),
+        }
+    }
+    Ok(())
 }
 
 /// The name of the latest backup of any volume that went to this directory. The history does not tell the buckets

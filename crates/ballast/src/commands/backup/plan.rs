@@ -87,6 +87,11 @@ pub(super) fn default_name(volume: &str, now: Timestamp, is_taken: impl Fn(&str)
     [plain.clone()].into_iter().chain(numbered).find(|name| !is_taken(name)).unwrap_or_default()
 }
 
+/// The name under which a shipper keeps its snapshots for the repository with this tag.
+pub(super) fn stream(repository_tag: &str) -> String {
+    format!("local-{repository_tag}")
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -10,13 +10,13 @@ use ballast_local::internal::HostState;
 use ballast_local::names::VolumeName;
 use ballast_local::protocol::detailed_status;
 use ballast_local::standby::Placement;
-use ballast_standby::internal::{Control, has_diverged, has_shipped, ship_until};
+use ballast_standby::internal::{Control, has_shipped, ship_until};
 use ballast_standby::{Cause, Problem, Report, ShipOptions, Shipment, retain_streams};
 use tokio::sync::watch;
 
 use super::create::{create_repository, last_backup, repository_tags};
 use super::local::refuse_standby;
-use super::plan::checkpoint_prefix;
+use super::plan::{checkpoint_prefix, stream};
 use super::status::{self, SHIPPING, shipping_to};
 use crate::cli::backup::{ShipArgs, UnshipArgs};
 use crate::commands::StopSignals;
@@ -95,32 +95,6 @@ async fn are_unused(dir: &DataDir, names: &[VolumeName]) -> bool {
         volumes.iter().any(|volume| volume.name == name.as_str() && volume.sessions == Some(0))
             && hosts.all(|host| host.state != HostState::Absent)
     })
-}
-
-/// Fails for a copy of a shipped volume that lacks the newest uploads. A standby would go back to a backup of it.
-pub(super) async fn refuse_outdated_copy(
-    dir: &DataDir,
-    name: &VolumeName,
-    (repository, tag): (&Repository, &str),
-) -> anyhow::Result<()> {
-    for volume in connect(dir, &locate(dir, std::slice::from_ref(name)).await?) {
-        match has_diverged(repository, Shipment::new(volume, checkpoint_prefix(name.as_str())), &stream(tag)).await {
-            Ok(false) => {}
-            Ok(true) => bail!(
-                "the repository has newer uploads of volume {name} than this machine has made, so the volume is a copy or \
-                 was restored, and a standby would go back to this backup; use another repository, or run `{}` to \
-                 replace those uploads",
-                command(dir, &format!("backup unship {name}"))
-            ),
-            // A backup matters more than this check.
-            Err(error) => tracing::warn!(%error, "cannot compare the volume with its continuous backup"),
-        }
-    }
-    Ok(())
-}
-
-fn stream(repository_tag: &str) -> String {
-    format!("local-{repository_tag}")
 }
 
 async fn upload(
