@@ -5,6 +5,7 @@
 //! with it the lease of [`Member::confirm_leadership`], until it sees the new term. So the leader
 //! steps down by voting for its successor.
 
+use std::pin::pin;
 use std::time::Duration;
 
 use ballast_api::control::Slowness;
@@ -14,7 +15,7 @@ use ballast_api::{PoolId, ReplicaId};
 use ballast_pool::DiskLatency;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::raft::VoteRequest;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, timeout, timeout_at};
 
 use super::member::{CONTACT, Member};
 use super::metrics::group_view;
@@ -34,6 +35,8 @@ const HOLD_TIMEOUT: Duration = Duration::from_secs(1);
 /// Longer than an election takes after the last heartbeat. A follower waits for the lease and its election
 /// timeout, and openraft adds two more timeouts if it has seen a longer log. The fifth is for the votes.
 const ABDICATION: Duration = Duration::from_millis(5 * ELECTION_MAX_MS);
+/// How long a leader that has stepped down leaves the election to its successor.
+const ABSTENTION: Duration = Duration::from_millis(2 * ELECTION_MAX_MS);
 
 /// Why the leadership did not move.
 #[derive(Debug, thiserror::Error)]
@@ -141,8 +144,11 @@ pub(crate) async fn transfer(member: &Member, to: ReplicaId, reason: Reason) -> 
     let link = member.directory().link(pool)?;
     let _running = handover.try_begin().ok_or(Error::Busy)?;
     let _held = (reason != Reason::Requested).then(|| handover.hold_writes());
+    // Storing the vote on a slow disk can outlast the election timeout, and this member would then campaign first.
+    let abstention = member.quiet().abstain();
     let request = match step_down_for(member, to, started, reason).await {
         Err(Error::Behind(_) | Error::Silent(_)) if reason == Reason::NoProgress && is_stuck(member, &before) => {
+            drop(abstention);
             return abdicate(member, to).await;
         }
         request => request?,
@@ -155,7 +161,15 @@ pub(crate) async fn transfer(member: &Member, to: ReplicaId, reason: Reason) -> 
         link.call(member.volume(), to, Op::TransferLeader(request)).await.ok()?;
         wait.metrics(|metrics| metrics.current_leader == Some(to.0), "the successor leads").await.ok().map(drop)
     };
-    timeout_at(started + TIMEOUT, notify).await.ok().flatten().ok_or(Error::NotTakenOver(to))
+    let mut notify = pin!(timeout_at(started + TIMEOUT, notify));
+    let result = match timeout(ABSTENTION, &mut notify).await {
+        Ok(result) => result,
+        Err(_) => {
+            drop(abstention);
+            notify.await
+        }
+    };
+    result.ok().flatten().ok_or(Error::NotTakenOver(to))
 }
 
 /// Steps down by voting for `to` in the next term, and returns the message that starts its election.

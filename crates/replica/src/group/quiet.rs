@@ -1,6 +1,7 @@
 //! Stops and restarts the Raft timers of idle groups, as `model/idle.rs` decides.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use ballast_api::{PoolId, ReplicaId, VolumeId};
@@ -25,12 +26,23 @@ pub(crate) struct Quiet {
     may_campaign: bool,
     /// Do not borrow the Raft metrics while holding this.
     idle: Mutex<Idle>,
+    /// Changed only while `idle` is locked.
+    abstains: AtomicBool,
+}
+
+/// Keeps a member's election timer off until it is dropped.
+pub(super) struct Abstention<'a>(&'a Quiet);
+
+impl Drop for Abstention<'_> {
+    fn drop(&mut self) {
+        self.0.set_abstains(false);
+    }
 }
 
 impl Quiet {
     pub(crate) fn new(volume: VolumeId, raft: Raft) -> Arc<Self> {
         let may_campaign = raft.runtime_config().is_elect_enabled();
-        Arc::new(Self { volume, raft, may_campaign, idle: Mutex::default() })
+        Arc::new(Self { volume, raft, may_campaign, idle: Mutex::default(), abstains: AtomicBool::new(false) })
     }
 
     /// The timers are switched under the lock, so that they always match the state.
@@ -39,11 +51,27 @@ impl Quiet {
         let was_quiet = idle.is_quiet();
         let result = change(&mut idle);
         if idle.is_quiet() != was_quiet {
-            let timers = self.raft.runtime_config();
-            timers.tick(was_quiet);
-            timers.elect(was_quiet && self.may_campaign);
+            self.switch_timers(&idle);
         }
         result
+    }
+
+    fn switch_timers(&self, idle: &Idle) {
+        let (timers, is_awake) = (self.raft.runtime_config(), !idle.is_quiet());
+        timers.tick(is_awake);
+        timers.elect(is_awake && self.may_campaign && !self.abstains.load(Ordering::Relaxed));
+    }
+
+    /// For one leadership transfer at a time.
+    pub(super) fn abstain(&self) -> Abstention<'_> {
+        self.set_abstains(true);
+        Abstention(self)
+    }
+
+    fn set_abstains(&self, abstains: bool) {
+        let idle = self.idle.lock().unwrap_or_else(PoisonError::into_inner);
+        self.abstains.store(abstains, Ordering::Relaxed);
+        self.switch_timers(&idle);
     }
 
     pub(crate) fn is_quiet(&self) -> bool {
