@@ -34,6 +34,8 @@ const EVIDENCE: &str = "ballast-evidence-bin";
 const TIMEOUT: Duration = Duration::from_secs(2);
 /// How often a survey starts again because it has learned of a newer membership.
 const MAX_MEMBERSHIPS: usize = 8;
+/// Addresses whichever replica of the volume a pool holds.
+const ANY_REPLICA: u64 = 0;
 
 fn stored_vote(store: &Replica) -> Option<Vote> {
     decode_vote(&store.hard_state()?).ok()
@@ -130,7 +132,13 @@ pub(super) async fn survey(member: &Member) {
     if member.doubt().resolution().is_some() {
         return;
     }
-    let Some(found) = ask_voters(member, StoredMembership::clone(&metrics.membership_config)).await else { return };
+    let membership = if member.is_waiting() {
+        find_group(member).await
+    } else {
+        Some(StoredMembership::clone(&metrics.membership_config))
+    };
+    let Some(membership) = membership else { return };
+    let Some(found) = ask_voters(member, membership).await else { return };
     if let Some(first) = doubtful_from {
         match resolve_doubt(member, first, &found).await {
             Ok(resolution) => resolution.into_iter().for_each(|resolution| member.doubt().resolve(resolution)),
@@ -152,6 +160,21 @@ pub(super) async fn survey(member: &Member) {
     }
 }
 
+/// The newest membership in any other pool, for a member that has received none. An empty log does not show that
+/// the member has acknowledged nothing, because the disks may be from the moment of its creation.
+async fn find_group(member: &Member) -> Option<StoredMembership> {
+    let own = member.store().pool().id();
+    let others = member.directory().table().into_iter().map(|(pool, _)| pool).filter(|pool| *pool != own);
+    let surveys =
+        others.map(|pool| async move { timeout(TIMEOUT, survey_peer(member, ANY_REPLICA, pool)).await.ok()? });
+    newest_membership(join_all(surveys).await.iter().flatten())
+}
+
+fn newest_membership<'a>(replies: impl Iterator<Item = &'a (SurveyReply, Evidence)>) -> Option<StoredMembership> {
+    let memberships = replies.filter_map(|(reply, _)| Some(decode_state(&reply.membership).ok()?.1));
+    memberships.filter(|membership| membership.log_id().is_some()).max_by_key(|membership| *membership.log_id())
+}
+
 async fn ask_voters(member: &Member, mut membership: StoredMembership) -> Option<Survey> {
     let own = member.config().replica.0;
     for _ in 0..MAX_MEMBERSHIPS {
@@ -160,10 +183,7 @@ async fn ask_voters(member: &Member, mut membership: StoredMembership) -> Option
             Some((*id, timeout(TIMEOUT, survey_peer(member, *id, *pool)).await.ok()??))
         });
         let replies: BTreeMap<_, _> = join_all(surveys).await.into_iter().flatten().collect();
-        let memberships = replies.values().filter_map(|(reply, _)| Some(decode_state(&reply.membership).ok()?.1));
-        if let Some(newer) =
-            memberships.filter(|other| other.log_id() > membership.log_id()).max_by_key(|other| *other.log_id())
-        {
+        if let Some(newer) = newest_membership(replies.values()).filter(|other| other.log_id() > membership.log_id()) {
             membership = newer;
             continue;
         }

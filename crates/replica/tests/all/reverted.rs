@@ -201,3 +201,46 @@ async fn a_replica_that_repaired_a_reverted_majority_and_then_lags_is_rebuilt() 
     assert_ne!(group.status(intact).await.unwrap().role, "forked");
     group.stop().await;
 }
+
+/// A pool may learn of its reversion only from the leader of a replica that was created in it afterwards.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_new_replica_in_a_reverted_pool_joins_its_group() {
+    let mut group = Group::with_spares(3, 1, POOL_BYTES).await;
+    let (leader, mut client) = group.open(TargetId::random(), true).await;
+    client.write(1, block(1, 1)).await.unwrap();
+    drop(client);
+    // As in a repair, one voter is gone.
+    let (gone, new) = ((leader + 1) % 3, 3);
+    group.nodes[gone].stop().await;
+    group.create(new, 4, Vec::new()).await.unwrap();
+    assert!(group.nodes[new].pool.as_ref().unwrap().check_stamp(Stamp::new(0, u64::MAX)).await.unwrap());
+    assert!(group.status(new).await.unwrap().recovering);
+
+    group.add(new, 4).await;
+    let written = group.status(group.leader().await.0).await.unwrap().last_index;
+    await_status(&group, new, |status| !status.recovering && status.applied_index >= written).await;
+    group.set_voters(&Vec::from_iter((1..=4).filter(|id| *id != gone as u64 + 1))).await;
+    group.make_leader(new).await;
+    assert_eq!(group.open(TargetId::random(), true).await.1.read(1, 1).await.unwrap(), block(1, 1));
+    group.stop().await;
+}
+
+/// The disks may be from the moment of its creation, and it may have been a voter since.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_empty_replica_keeps_its_loss_while_no_pool_knows_its_group() {
+    let mut group = Group::with_spares(1, 1, POOL_BYTES).await;
+    group.open(TargetId::random(), true).await.1.write(1, block(1, 1)).await.unwrap();
+    group.nodes[0].stop().await;
+    group.create(1, 2, Vec::new()).await.unwrap();
+    assert!(group.nodes[1].pool.as_ref().unwrap().check_stamp(Stamp::new(0, u64::MAX)).await.unwrap());
+    // Time for two surveys.
+    tokio::time::sleep(Duration::from_millis(1100)).await;
+    let status = group.status(1).await.unwrap();
+    assert!(status.recovering && !status.detail.contains("salvage"), "{status:?}");
+
+    group.nodes[0].start().await;
+    group.set_peers().await;
+    group.add(1, 2).await;
+    await_status(&group, 1, |status| !status.recovering).await;
+    group.stop().await;
+}
