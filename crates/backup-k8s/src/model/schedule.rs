@@ -2,10 +2,10 @@
 
 use std::collections::{HashMap, HashSet};
 
-use chrono::{DateTime, Utc};
 use croner::Cron;
 use croner::parser::{CronParser, Seconds, Year};
 use jiff::Timestamp;
+use jiff1::tz::Offset;
 
 /// Failed runs that are kept of each volume, to show what went wrong.
 const FAILURES_KEPT: usize = 3;
@@ -26,8 +26,11 @@ pub(crate) fn times(expression: &str, since: Timestamp, now: Timestamp) -> Resul
     let invalid = |error: croner::CronError| InvalidCron(error.to_string());
     let parser = CronParser::builder().seconds(Seconds::Disallowed).year(Year::Disallowed).sloppy_ranges(true).build();
     let cron: Cron = parser.parse(ballast_input::text::trim(expression)).map_err(invalid)?;
-    let now = DateTime::<Utc>::from_timestamp(now.as_second(), 0).unwrap_or_default();
-    let convert = |time: DateTime<Utc>| Timestamp::from_second(time.timestamp()).unwrap_or_default();
+    let now = Offset::UTC.to_datetime(jiff1::Timestamp::from_second(now.as_second()).unwrap_or_default());
+    let convert = |time| {
+        let second = Offset::UTC.to_timestamp(time).unwrap_or_default().as_second();
+        Timestamp::from_second(second).unwrap_or_default()
+    };
     let next = convert(cron.find_next_occurrence(&now, false).map_err(invalid)?);
     let previous = cron.find_previous_occurrence(&now, true).ok().map(convert);
     Ok(Times { due: previous.filter(|previous| *previous > since), next })
