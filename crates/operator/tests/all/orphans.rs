@@ -5,8 +5,9 @@ use std::time::Duration;
 use ballast_api::k8s::records::{ADOPT, DISCARD_REFUSED, volume_id};
 use ballast_api::k8s::{CStorPool, CStorVolume, CStorVolumeReplica, StoragePoolClaim, labels};
 use ballast_apisim::Fault;
+use ballast_operator::options::TlsOptions;
 use k8s_openapi::api::apps::v1::Deployment;
-use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
+use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Secret};
 use kube::ResourceExt as _;
 use kube::api::{ApiResource, DynamicObject, GroupVersionKind, Patch};
 use serde_json::json;
@@ -17,7 +18,10 @@ use crate::support::{Cluster, NAMESPACE, Operator};
 const VOLUME: &str = "pvc-1";
 
 async fn bound(reclaim_policy: &str) -> (Cluster, Operator) {
-    let mut cluster = Cluster::new(1, 3);
+    bound_in(Cluster::new(1, 3), reclaim_policy).await
+}
+
+async fn bound_in(mut cluster: Cluster, reclaim_policy: &str) -> (Cluster, Operator) {
     let operator = cluster.start();
     cluster.claim("cstor-pool", 3);
     cluster.until_pools(3).await;
@@ -121,6 +125,25 @@ async fn the_pools_describe_a_volume_that_has_vanished_and_it_is_adopted() {
     volume.annotations_mut().insert(ADOPT.to_owned(), orphan.volume.unwrap().id.to_string());
     cluster.sim.insert(&volume).unwrap();
     cluster.until("it is adopted", |c| c.phase(VOLUME) == "Healthy" && c.orphans().is_empty()).await;
+    operator.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_applied_copy_leaves_the_certificate_of_its_orphans_target_alone() {
+    let mut cluster = Cluster::new(1, 3);
+    cluster.features.tls = Some(TlsOptions::default());
+    let (cluster, operator) = bound_in(cluster, "Delete").await;
+    let certificate = || cluster.sim.get::<Secret>(NAMESPACE, "pvc-1-target-tls")?.data?.remove("tls.crt");
+    let issued = certificate().unwrap();
+    let mut copy = cluster.sim.get::<CStorVolume>(NAMESPACE, VOLUME).unwrap();
+    (copy.metadata.uid, copy.metadata.resource_version, copy.status) = (None, None, None);
+
+    cluster.sim.delete::<CStorVolume>(NAMESPACE, VOLUME);
+    let is_orphan = |c: &Cluster| c.orphans().len() == 1 && c.sim.get::<CStorVolume>(NAMESPACE, VOLUME).is_none();
+    cluster.until("the orphan is published", is_orphan).await;
+    cluster.sim.insert(&copy).unwrap();
+    sleep(Duration::from_secs(120)).await;
+    assert!(has_target(&cluster) && certificate() == Some(issued));
     operator.stop().await;
 }
 

@@ -100,6 +100,21 @@ async fn device_errors_reach_the_initiator_as_sense() {
     me.write(0, &[1; 512]).await;
 }
 
+/// A full pool refuses to zero part of a block, and the other ranges are what frees its space.
+#[tokio::test]
+async fn an_unmap_continues_after_a_range_that_finds_no_space() {
+    let (_server, address, device) = serve(|_| {}).await;
+    let mut me = Initiator::ready(address, "iqn.i", 1, "").await;
+    me.write(0, &[1; 8192]).await;
+    let mut list = vec![0, 38, 0, 32, 0, 0, 0, 0];
+    for (lba, blocks) in [(1_u64, 1_u32), (8, 8)] {
+        list.extend([&lba.to_be_bytes()[..], &blocks.to_be_bytes(), &[0; 4]].concat());
+    }
+    device.fail(DeviceError::NoSpace);
+    assert_eq!(me.command(cdb(&[0x42, 0, 0, 0, 0, 0, 0, 0, 40]), &list, 0).await.code(), 0x2707);
+    assert!(me.read(0, 8192).await == [[1; 4096], [0; 4096]].concat());
+}
+
 #[tokio::test]
 async fn fenced_device_ends_the_session_without_a_response() {
     let (server, address, device) = serve(|_| {}).await;
