@@ -97,7 +97,7 @@ check "all $(methods | wc -l) RPCs refuse a pod without credentials" refused_eve
 check "a target's credentials are copied" copy_credentials "$(volume_of other)-target-tls" target
 check "a target may only open volumes" refused_everywhere_but target $PERMISSION_DENIED 'Replica/Volume$'
 check "a pool's are copied" copy_credentials ballast-tls-pool pool
-check "a pool may only replicate" refused_everywhere_but pool $PERMISSION_DENIED '(Rebuild|Integrity|Copies|Points)/|Replica/(Peer|ReadCopy|InstallSnapshot)$'
+check "a pool may only replicate" refused_everywhere_but pool $PERMISSION_DENIED '(Rebuild|Integrity|MapRepair|Copies|Points)/|Replica/(Peer|ReadCopy|InstallSnapshot)$'
 check "the control plane's are copied" copy_credentials ballast-tls-control control
 check "the control plane may not read or write data" refused_everywhere_but control $PERMISSION_DENIED \
   '\.(Pool|Target)[A-Za-z]*/|StandbySnapshots/(View|ChangeSnapshot|PauseWrites|TakePaused|ResumeWrites)$'
