@@ -233,8 +233,9 @@ the_release_check_has_every_scenario() {
   cd "$root"
   diff <(ls tests/k8s/scenarios/*.sh) <(tests/release.sh --list 'scenario-*' | grep -o 'tests/k8s/scenarios/.*' | sort)
 }
-the_real_steps_repeat_only_for_the_pages_that_they_read() {
+the_real_steps_repeat_only_for_the_files_that_they_read() {
   local always="manual-lint manual-package" page
+  local tiers="tests lint system mixed-versions $always manual-crate-tests manual-metrics"
   copy_of_this_repository
   mkdir -p target/release-check
   in_python 'from checkout import tracked_files; from results import Results; from steps import all_steps
@@ -246,6 +247,10 @@ for step in all_steps(): results.record(step, "passed", 1)'
   repeats docs/reference/metrics.md "$always manual-crate-tests manual-metrics"
   repeats README.md "$always scenario-14-csi-manual"
   repeats tests/k8s/scenarios/22-csi-fencing.sh "$always scenario-22-csi-fencing nvme-scenario-22 nvme-secret-nqn-scenario-22"
+  repeats tests/semver.sh "semver $always"
+  repeats crates/pool/tests/all.rs "$tiers soak-seeds soak-standby"
+  repeats tests/sim/src/main.rs "$tiers fresh-seeds soak-simulation"
+  repeats tests/system/main.rs "$tiers$(printf ' soak-%s' undo campaign campaign-single-target file_systems database kills)"
   git reset --quiet --hard passed
   for page in $(git ls-files docs '*.md'); do echo >>"$page"; done
   commit

@@ -1,6 +1,7 @@
 """A step of the release check, the files that it can read, and its key."""
 
 import hashlib
+import re
 from dataclasses import dataclass
 from datetime import timedelta
 
@@ -8,6 +9,14 @@ RESULTS = "tests/release/results.tsv"
 # What this file says about a step is in the step's key already.
 STEP_LIST = "tests/release/steps.py"
 SCENARIOS = ("tests/k8s/scenarios/", "benches/cluster/")
+# The suites in Rust, which no program contains. A step reads only those that it declares.
+CRATE_TESTS, SYSTEM_TESTS, SIMULATOR = SUITES = ("crates/*/tests/", "tests/system/", "tests/sim/src/")
+IN_CRATE_TESTS = re.compile(r"^crates/[^/]+/tests/")
+# A step reads one of these only if its command names it.
+SCRIPTS = tuple(
+    f"tests/{name}.sh"
+    for name in ("arm64", "install", "kill-test", "migration", "mixed-versions", "semver", "soak", "stock-kernel")
+)
 # Tests include these pages when they compile, and scripts/package.sh copies them. A step that does not declare one
 # gets an empty file in its place.
 PLACEHOLDERS = ("CHANGELOG.md", "README.md", "docs/reference/metrics.md", "docs/start/from-cstor.md")
@@ -28,7 +37,7 @@ class Step:
     name: str
     limit_minutes: int
     command: str
-    # Prefixes of the paths that the step reads beyond the default, which is no page and no scenario.
+    # Prefixes of the paths that the step reads beyond the default, which is no page, scenario or suite.
     reads: tuple[str, ...] = ()
     # Prefixes of the paths that it does not read, although the default includes them.
     ignores: tuple[str, ...] = ()
@@ -50,9 +59,12 @@ class Step:
     def can_read(self, path: str) -> bool:
         if path == RESULTS:
             return False
+        path = IN_CRATE_TESTS.sub(CRATE_TESTS, path)
         if path == self.scenario or path.startswith(self.reads):
             return True
-        return not (is_page(path) or path.startswith((STEP_LIST, *SCENARIOS, *self.ignores)))
+        if path in SCRIPTS:
+            return path in self.command
+        return not (is_page(path) or path.startswith((STEP_LIST, *SCENARIOS, *SUITES, *self.ignores)))
 
     def inputs(self, tracked: Files) -> Files:
         """Returns the files that the step's checkout holds."""

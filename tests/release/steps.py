@@ -5,7 +5,7 @@ from collections.abc import Iterator
 from datetime import timedelta
 from pathlib import Path
 
-from step import EVERYTHING, Step, is_page
+from step import CRATE_TESTS, EVERYTHING, SIMULATOR, SUITES, SYSTEM_TESTS, Step, is_page
 
 INSTALL = "scripts/install-tools.sh"
 # As in tests/k8s/run. --examples selects the features that the tests use, so the binary is built once.
@@ -26,15 +26,16 @@ def all_steps() -> list[Step]:
 
 
 def tiers() -> Iterator[Step]:
-    yield Step("tests", 90, f"TEST_FILTER='not ({CRATE_PAGE_TESTS})' tests/run.sh")
-    yield Step("lint", 90, "tests/lint.sh --only-compiler")
+    yield Step("tests", 90, f"TEST_FILTER='not ({CRATE_PAGE_TESTS})' tests/run.sh", reads=SUITES)
+    yield Step("lint", 90, "tests/lint.sh --only-compiler", reads=SUITES)
     yield Step(
         "system",
         90,
         f"{INSTALL} --for system && scripts/uml-nvme.sh &&"
         f" BALLAST_BACKUP_ROUNDS=3 TEST_FILTER='not {SYSTEM_PAGE_TESTS}' tests/system.sh",
+        reads=SUITES,
     )
-    yield Step("mixed-versions", 90, "tests/mixed-versions.sh")
+    yield Step("mixed-versions", 90, "tests/mixed-versions.sh", reads=SUITES)
     yield Step("migration", 60, f"{INSTALL} --for migration && {DEV_BUILD} && tests/migration.sh")
     # Debian 12's kernel, and the newest that Debian offers.
     for suite in ("bookworm", "trixie-backports"):
@@ -51,13 +52,13 @@ def manual() -> Iterator[Step]:
         "manual-crate-tests",
         90,
         f"{INSTALL} --for core && TEST_FILTER='{CRATE_PAGE_TESTS}' tests/nextest.sh crates",
-        reads=(METRICS, "docs/reference/compliance.md", "docs/start/from-cstor.md"),
+        reads=(*SUITES, METRICS, "docs/reference/compliance.md", "docs/start/from-cstor.md"),
     )
     yield Step(
         "manual-metrics",
         90,
         f"{INSTALL} --for system && {DEV_BUILD} && TEST_FILTER='{SYSTEM_PAGE_TESTS}' tests/nextest.sh system",
-        reads=(METRICS,),
+        reads=(*SUITES, METRICS),
     )
     yield Step(
         "manual-standalone",
@@ -104,7 +105,7 @@ def soaks() -> Iterator[Step]:
     """Those that run by the clock come first, so that the builds of the other steps can run beside them."""
     # This builds the release binary, which the soaks then use.
     yield Step("operator-scale", 90, f"{INSTALL} --for bench-all && benches/operator.sh")
-    yield Step("soak-undo", 360, "tests/soak.sh undo", ignores=KUBERNETES)
+    yield Step("soak-undo", 360, "tests/soak.sh undo", reads=(SYSTEM_TESTS,), ignores=KUBERNETES)
     for name, minutes, command in (
         ("campaign", 120, "tests/soak.sh campaign"),
         ("campaign-single-target", 30, "CAMPAIGN_STANDBY=0 CAMPAIGN_SECONDS=1800 tests/soak.sh campaign"),
@@ -112,10 +113,16 @@ def soaks() -> Iterator[Step]:
         ("database", 30, "tests/soak.sh database"),
         ("kills", 30, "tests/kill-test.sh"),
     ):
-        yield Step(f"soak-{name}", minutes + 240, command, ignores=KUBERNETES, soak_minutes=minutes)
-    for name, part in (("fresh-seeds", "fresh"), ("soak-simulation", "simulation"), ("soak-seeds", "seeds"), ("soak-standby", "standby")):
-        build = f"tests/soak.sh --build {part}"
-        yield Step(name, 360, f"tests/soak.sh {part}", ignores=KUBERNETES, tools="--for system", build=build)
+        limit = minutes + 240
+        yield Step(f"soak-{name}", limit, command, reads=(SYSTEM_TESTS,), ignores=KUBERNETES, soak_minutes=minutes)
+    for name, part, suite in (
+        ("fresh-seeds", "fresh", SIMULATOR),
+        ("soak-simulation", "simulation", SIMULATOR),
+        ("soak-seeds", "seeds", CRATE_TESTS),
+        ("soak-standby", "standby", CRATE_TESTS),
+    ):
+        command, build = f"tests/soak.sh {part}", f"tests/soak.sh --build {part}"
+        yield Step(name, 360, command, reads=(suite,), ignores=KUBERNETES, tools="--for system", build=build)
 
 
 def packages() -> Iterator[Step]:
