@@ -13,7 +13,7 @@ SCENARIOS = ("tests/k8s/scenarios/", "benches/cluster/")
 CRATE_TESTS, SYSTEM_TESTS, SIMULATOR = SUITES = ("crates/*/tests/", "tests/system/", "tests/sim/src/")
 IN_CRATE_TESTS = re.compile(r"^crates/[^/]+/tests/")
 # A step reads one of these only if its command names it.
-SCRIPTS = tuple(
+SCRIPTS = (".ci/run",) + tuple(
     f"tests/{name}.sh"
     for name in ("arm64", "install", "kill-test", "migration", "mixed-versions", "semver", "soak", "stock-kernel")
 )

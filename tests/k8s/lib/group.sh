@@ -157,7 +157,7 @@ run_scenario() { # index
   before=$(failures)
   echo "== $name"
   if [[ $name == *csi* && ! -e $BIN/csi-sanity ]]; then
-    record SKIPPED "$name: needs Go 1.27 to build the CSI sidecars"
+    record SKIPPED "$name: needs the CSI sidecars, which are built with Go 1.27"
     return
   fi
   [ -z "$release" ] || variables=("RELEASE=$release" "RELEASE_DIR=${release_directory[$release]}")
