@@ -97,11 +97,12 @@ pub enum Cause {
     Ambiguous,
     SourceReplaced,
     Clock,
-    SourceFailing,
+    // `Refused` keeps its released value, and serde needs it to be last.
+    SourceFailing = 12,
     LostBlocks,
     /// A retry cannot help.
     #[serde(other)]
-    Refused,
+    Refused = 11,
 }
 
 /// An [`Error`] as a status shows it.

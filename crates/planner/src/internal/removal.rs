@@ -16,7 +16,7 @@ pub enum Kept {
     /// See [`predates_salvage`]. Only an administrator ends this.
     #[error("the replica is from before a salvage, and may hold writes that the volume has lost")]
     SinceSalvage,
-    /// See [`is_only_spare`]. This passes when the new replica votes.
+    /// It is the only copy beside the one voter with data. This passes when the new replica votes.
     #[error("the replica is kept until the volume has a second copy again")]
     OnlySpare,
 }
