@@ -100,7 +100,7 @@ check "a pool's are copied" copy_credentials ballast-tls-pool pool
 check "a pool may only replicate" refused_everywhere_but pool $PERMISSION_DENIED '(Rebuild|Integrity|MapRepair|Copies|Points)/|Replica/(Peer|ReadCopy|InstallSnapshot)$'
 check "the control plane's are copied" copy_credentials ballast-tls-control control
 check "the control plane may not read or write data" refused_everywhere_but control $PERMISSION_DENIED \
-  '\.(Pool|Target)[A-Za-z]*/|StandbySnapshots/(View|ChangeSnapshot|PauseWrites|TakePaused|ResumeWrites)$'
+  '\.(Pool|Target)[A-Za-z]*/|SnapshotReader/Changes$|StandbySnapshots/(View|ChangeSnapshot|PauseWrites|TakePaused|ResumeWrites)$'
 expect "the control plane is served" $OK status_of control pool ballast.control.v1.PoolControl/Status
 check "the target's are copied again" copy_credentials "$(volume_of other)-target-tls" target
 expect "a target may ask about its volume" $OK status_of target pool ballast.replica.v1.Replica/Owner "0a10$(volume_id other)"
