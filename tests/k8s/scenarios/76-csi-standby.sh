@@ -35,6 +35,8 @@ instant_ms() { # standby [field]
   instant=$(status_of "volumestandby/$1" "${2:-instant}") && [ -n "$instant" ] && date --date "$instant" +%s%3N
 }
 has_reached() { has_phase "volumestandby/$1" Following && [ "$(instant_ms "$1")" -ge "$2" ]; } # standby ms
+plugin_prints() { { kubectl_ballast "${@:2}" || true; } | xargs -d '\n' | tr -s ' ' | grep -F "$1"; } # text argument...
+orphan_count() { kubectl_ballast adopt --dry-run | grep -c '^CStorVolume '; }
 volume_has_size() { prints "$2" kubectl get pv "$(volume_of "$1")" -o 'jsonpath={.spec.capacity.storage}'; } # claim size
 
 # Write 2N-1 is row N, and write 2N is line N. The claims together must hold a prefix of that sequence.
@@ -98,6 +100,12 @@ check "the location shares the backups" kubectl -n "$SPACE" patch volumebackuplo
   --patch "{\"spec\": {\"sharedRestores\": [{\"from\": \"$NS\", \"to\": \"default\"}]}}"
 check "the other namespace requests a standby again" apply standby live default
 NS=default eventually 180 "it follows" has_reached live "$(now_ms)"
+check "its VolumeStandby is deleted" kubectl -n default delete volumestandby live --timeout=45s
+eventually 30 "the status says so" plugin_prints 'VolumeStandby live was deleted' status
+check "so are its CStorVolumes" kubectl -n "$SPACE" delete cstorvolumes --selector openebs.io/standby=live --timeout=90s
+eventually 90 "both are orphans" prints 2 orphan_count
+check "they are adopted" kubectl_ballast adopt
+NS=default eventually 180 "the standby follows again" has_reached live "$(now_ms)"
 check "a source is expanded" expand_claim lines 2Gi
 NS=default eventually 150 "its standby grows" volume_has_size lines-live 2Gi
 NS=default eventually 90 "it still follows" has_reached live "$(now_ms)"

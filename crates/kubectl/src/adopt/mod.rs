@@ -9,6 +9,7 @@ mod objects;
 mod plan;
 mod pools;
 mod snapshot_names;
+mod standbys;
 mod volumes;
 
 use ballast_api::k8s::internal::orphan::{self, Orphan};

@@ -1,5 +1,9 @@
 //! Creates the objects of a record. Only the kinds listed here are created, whatever the record holds.
 
+use std::sync::LazyLock;
+
+use ballast_api::k8s::{CStorPool, CStorPoolCluster, CStorVolume, StoragePoolClaim, VolumeHistory, VolumeStandby};
+use k8s_openapi::api::core::v1::{Namespace, PersistentVolume, PersistentVolumeClaim};
 use kube::Api;
 use kube::api::{ApiResource, DynamicObject, GroupVersionKind, Patch, PatchParams, PostParams};
 use serde::Serialize;
@@ -8,20 +12,23 @@ use serde_json::{Value, json};
 use super::Run;
 use crate::error::Error;
 
-/// Group, version and kind, in the order of creation. Pools precede their claim, which would otherwise make new ones.
-const KINDS: [(&str, &str, &str); 11] = [
-    ("openebs.io", "v1alpha1", "CStorPool"),
-    ("openebs.io", "v1alpha1", "StoragePoolClaim"),
-    ("cstor.openebs.io", "v1", "CStorPoolCluster"),
-    ("", "v1", "Namespace"),
-    ("", "v1", "PersistentVolumeClaim"),
-    ("", "v1", "PersistentVolume"),
-    ("snapshot.storage.k8s.io", "v1", "VolumeSnapshotContent"),
-    ("snapshot.storage.k8s.io", "v1", "VolumeSnapshot"),
-    ("openebs.io", "v1alpha1", "VolumeHistory"),
-    ("openebs.io", "v1alpha1", "CStorVolume"),
-    ("openebs.io", "v1alpha1", "VolumeStandby"),
-];
+/// In the order of creation. Pools precede their claim, which would otherwise make new ones.
+static KINDS: LazyLock<[ApiResource; 11]> = LazyLock::new(|| {
+    let snapshot = |kind| ApiResource::from_gvk(&GroupVersionKind::gvk("snapshot.storage.k8s.io", "v1", kind));
+    [
+        ApiResource::erase::<CStorPool>(&()),
+        ApiResource::erase::<StoragePoolClaim>(&()),
+        ApiResource::erase::<CStorPoolCluster>(&()),
+        ApiResource::erase::<Namespace>(&()),
+        ApiResource::erase::<PersistentVolumeClaim>(&()),
+        ApiResource::erase::<PersistentVolume>(&()),
+        snapshot("VolumeSnapshotContent"),
+        snapshot("VolumeSnapshot"),
+        ApiResource::erase::<VolumeHistory>(&()),
+        ApiResource::erase::<CStorVolume>(&()),
+        ApiResource::erase::<VolumeStandby>(&()),
+    ]
+});
 
 /// An object that was missing.
 #[derive(Debug, PartialEq, Serialize)]
@@ -33,7 +40,7 @@ pub(super) struct Created {
 
 /// The position of an object in the order of creation.
 pub(super) fn rank(object: &Value) -> Option<usize> {
-    KINDS.iter().position(|(_, _, kind)| object["kind"] == *kind)
+    KINDS.iter().position(|resource| object["kind"] == resource.kind)
 }
 
 pub(super) fn name(object: &Value) -> &str {
@@ -42,12 +49,10 @@ pub(super) fn name(object: &Value) -> &str {
 
 impl Run<'_> {
     fn api_for(&self, object: &Value) -> Option<Api<DynamicObject>> {
-        let (group, version, kind) = KINDS[rank(object)?];
-        let (client, resource) =
-            (self.cluster.client.clone(), ApiResource::from_gvk(&GroupVersionKind::gvk(group, version, kind)));
+        let (client, resource) = (self.cluster.client.clone(), &KINDS[rank(object)?]);
         Some(match object["metadata"]["namespace"].as_str() {
-            Some(namespace) => Api::namespaced_with(client, namespace, &resource),
-            None => Api::all_with(client, &resource),
+            Some(namespace) => Api::namespaced_with(client, namespace, resource),
+            None => Api::all_with(client, resource),
         })
     }
 

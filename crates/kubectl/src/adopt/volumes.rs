@@ -15,6 +15,7 @@ use super::Run;
 use super::objects::{name, rank};
 use super::plan::{self, Facts};
 use super::snapshot_names;
+use super::standbys::is_standby;
 use crate::error::Error;
 use crate::mover::cluster::{POLL, unless, volume_name};
 
@@ -77,7 +78,7 @@ impl Run<'_> {
             objects.retain(|(own, _)| *own != volume);
         }
         snapshot_names::give_to_newest(&mut objects);
-        // A standby would create the PVCs that its group still lacks.
+        let mut standbys = Vec::from_iter(objects.extract_if(.., |(_, object)| is_standby(object)));
         objects.sort_by_key(|(_, object)| rank(object));
         let mut failed = Vec::new();
         for (volume, object) in &mut objects {
@@ -95,6 +96,11 @@ impl Run<'_> {
                 self.problems.push(format!("Volume {volume} is incomplete: {error}."));
                 failed.push(*volume);
             }
+        }
+        standbys.retain(|(volume, _)| !failed.contains(volume));
+        while let Some((_, standby)) = standbys.pop() {
+            standbys.retain(|(_, other)| *other != standby);
+            self.create_standby(&standby).await?;
         }
         objects.retain(|(volume, object)| {
             object["kind"] == "CStorVolume" && !failed.contains(volume) && !self.args.dry_run
@@ -151,6 +157,9 @@ impl Run<'_> {
                     format!("another PVC has the name {}; delete that one, or choose a name with --as", name(claim));
                 return Err(Error::Recovery(why));
             }
+        }
+        if objects.iter().any(is_standby) {
+            self.require_standby_crd().await?;
         }
         self.keep_missing_snapshots(&mut objects).await?;
         Ok(objects)

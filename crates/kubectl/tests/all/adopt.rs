@@ -7,7 +7,7 @@ use std::time::Duration;
 use ballast_api::k8s::attachments::DRIVER;
 use ballast_api::k8s::internal::orphan;
 use ballast_api::k8s::records::{ADOPT, SNAPSHOTS_ONLY};
-use ballast_api::k8s::{BlockDevice, CStorPool, CStorVolume, StoragePoolClaim, VolumeHistory, labels};
+use ballast_api::k8s::{BlockDevice, CStorPool, CStorVolume, StoragePoolClaim, VolumeHistory, VolumeStandby, labels};
 use ballast_apisim::{ApiSim, Fault};
 use ballast_kubectl::{Adopt, Options};
 use clap::Parser;
@@ -131,6 +131,37 @@ async fn a_freeze_returns_before_its_volume() {
     let output = run(&sim, "").await;
     assert!(output.contains("VolumeHistory shop/hold CStorVolume"), "{output}");
     assert_eq!(sim.get::<VolumeHistory>("shop", "hold").unwrap().frozen_volume(), Some("pvc-1"));
+}
+
+fn standby() -> Value {
+    json!({
+        "apiVersion": "openebs.io/v1alpha1", "kind": "VolumeStandby", "metadata": {"namespace": "shop", "name": "copy"},
+        "spec": {"location": "offsite", "claims": [{"name": "db"}]},
+    })
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_standby_returns_with_its_volume_once_its_crd_exists() {
+    let sim = orphaned(&[description(), vec![standby()]].concat());
+    sim.fault(Fault::every(1).kind("volumestandbys").status(404));
+    let output = run(&sim, "").await;
+    assert!(output.contains("the CRD of its VolumeStandby is missing") && volume(&sim).is_none(), "{output}");
+    sim.clear_faults();
+    run(&sim, "").await;
+    assert!(volume(&sim).is_some());
+    assert_eq!(sim.get::<VolumeStandby>("shop", "copy").unwrap().spec.claims[0].name, "db");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_standby_waits_for_the_other_volumes_of_its_group() {
+    let sim = orphaned(&[description(), vec![standby()]].concat());
+    let mut other = sim.get::<ConfigMap>("openebs", "record").unwrap();
+    other.metadata = from_value(json!({"namespace": "openebs", "name": "other", "labels": other.labels()})).unwrap();
+    other.data.iter_mut().flat_map(|data| data.values_mut()).for_each(|text| *text = text.replace("pvc-1", "pvc-2"));
+    sim.insert(&other).unwrap();
+    let output = run(&sim, "pvc-1").await;
+    assert!(output.contains("VolumeStandby shop/copy returns when volume pvc-2 is adopted too"), "{output}");
+    assert!(volume(&sim).is_some() && sim.list::<VolumeStandby>().is_empty());
 }
 
 #[tokio::test(start_paused = true)]

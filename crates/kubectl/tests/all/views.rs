@@ -1,7 +1,9 @@
 //! status, the lists and describe.
 
 use ballast_api::Cause;
+use ballast_api::k8s::backup::RESTORING;
 use ballast_api::k8s::conditions::{IMPAIRED, READ_ONLY, UNAVAILABLE, problem};
+use ballast_api::k8s::standby::{STANDBY, VolumeStandby};
 use ballast_apisim::Fault;
 use serde_json::json;
 
@@ -91,6 +93,23 @@ async fn the_next_step_follows_from_the_cause_and_not_from_the_message() {
     set("CStorVolume", "storage/pvc-1", "Degraded", "Redundant", Cause::ReplicasMissing).await;
     set("CStorVolumeReplica", "storage/pvc-1-2", "Degraded", IMPAIRED, Cause::RebuildStalled).await;
     assert_has(&cluster.words("status").await, &["Remove the cause of the stall", "describe pool fast-2"]);
+}
+
+#[tokio::test]
+async fn a_volume_whose_standby_was_deleted_is_a_problem() {
+    let cluster = Cluster::new().await;
+    let spec = json!({"location": "offsite", "claims": [{"name": "data"}]});
+    cluster.put(BALLAST, "VolumeStandby", "shop/copy", json!({"spec": spec})).await;
+    let uid = cluster.sim.get::<VolumeStandby>("shop", "copy").unwrap().metadata.uid;
+    let metadata = json!({"labels": {STANDBY: "copy"}, "annotations": {RESTORING: uid}});
+    let status = json!({"phase": "Offline", "conditions": [problem(UNAVAILABLE, Cause::Standby, "")]});
+    cluster.put(BALLAST, "CStorVolume", "storage/pvc-1", json!({"metadata": metadata, "status": status})).await;
+    assert_has(&cluster.words("status").await, &["Health: Healthy"]);
+    assert_has(&cluster.words("volumes").await, &["it follows backups for VolumeStandby copy"]);
+
+    cluster.sim.delete::<VolumeStandby>("shop", "copy");
+    let parts = ["Health: Degraded", "VolumeStandby copy was deleted", "Next step: Create its VolumeStandby again"];
+    assert_has(&cluster.words("status").await, &parts);
 }
 
 #[tokio::test]

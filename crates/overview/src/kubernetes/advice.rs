@@ -94,6 +94,9 @@ pub(super) fn volume(
     let has = |cause| diagnosis.causes.contains(&cause);
     // The cause of a failed hold names the next step.
     let is_only_held = matches!(diagnosis.causes[..], [cause] if cause.is_planned());
+    if is_only_held && diagnosis.lacks_standby && volume.state != State::Deleting {
+        return Some(String::from("Create its VolumeStandby again with the same name and claims, or delete the PVC."));
+    }
     if matches!(volume.state, State::Healthy | State::Deleting)
         || is_only_held
         || has(Cause::RestoreFailed)

@@ -30,6 +30,7 @@ pub(super) struct Seen {
     pub(super) daemon_sets: Listed<objects::Workload>,
     pub(super) nodes: Listed<objects::Node>,
     pub(super) backups: Listed<objects::Backup>,
+    pub(super) standbys: Listed<objects::Standby>,
     pub(super) snapshots: Listed<objects::Snapshot>,
     pub(super) contents: Listed<objects::Content>,
     pub(super) events: Listed<objects::Event>,
@@ -110,6 +111,10 @@ pub(super) fn overview(seen: Seen, cluster: &str, namespace: &str, now_ms: u64) 
         persistent_volumes: gaps.take("persistent volumes", false, seen.persistent_volumes),
         contents: gaps.take("snapshots", false, seen.contents),
         snapshots: gaps.take("snapshots", false, seen.snapshots),
+        standbys: match seen.standbys {
+            Err(FetchError::NotFound) => Some(Vec::new()),
+            listed => listed.inspect_err(|error| gaps.add("standbys", false, error.to_string())).ok(),
+        },
     };
     let persistent = if are_volumes_listed { &related.persistent_volumes[..] } else { &[] };
     let orphans = orphans::problems(&listed_volumes, persistent, &listed_pools);

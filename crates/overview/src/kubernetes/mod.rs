@@ -193,6 +193,12 @@ impl Collector {
         );
         let ((volumes, replicas, persistent_volumes), (snapshots, contents)) = (volumes, snapshots);
         volumes.iter().for_each(|volumes| self.record_details(volumes));
+        // After the volumes, so that each standby that has created one is listed.
+        let standbys = if volumes.iter().flatten().any(|volume| volumes::standby_of(volume).is_some()) {
+            fetcher.list(Query::ballast("volumestandbys")).await
+        } else {
+            Ok(Vec::new())
+        };
         let ids = ReplicaIds::of(replicas.as_deref().unwrap_or_default());
         let seen = Seen {
             volumes,
@@ -204,6 +210,7 @@ impl Collector {
             daemon_sets,
             nodes,
             backups,
+            standbys,
             snapshots,
             contents,
             events,

@@ -23,6 +23,7 @@ pub(super) struct Object<Spec: Default, Status: Default> {
 pub(super) struct Meta {
     pub(super) name: String,
     pub(super) namespace: Option<String>,
+    pub(super) uid: String,
     pub(super) labels: BTreeMap<String, String>,
     pub(super) annotations: BTreeMap<String, String>,
     pub(super) creation_timestamp: Option<String>,
@@ -33,6 +34,7 @@ pub(super) type Pool = Object<CStorPoolSpec, CStorPoolStatus>;
 pub(super) type Volume = Object<VolumeSpec, Phase>;
 pub(super) type Replica = Object<ReplicaSpec, ReplicaStatus>;
 pub(super) type Backup = Object<VolumeBackupSpec, VolumeBackupStatus>;
+pub(super) type Standby = Object<IgnoredAny, IgnoredAny>;
 pub(super) type Node = Object<NodeSpec, NodeStatus>;
 pub(super) type Pod = Object<IgnoredAny, Phase>;
 pub(super) type Lease = Object<LeaseSpec, IgnoredAny>;

@@ -23,12 +23,14 @@ pub(super) struct Diagnosis {
     pub(super) nfs_server_blocked: bool,
     /// The pools of the replicas whose rebuild is stalled.
     pub(super) stalled_pools: Vec<String>,
+    /// The VolumeStandby that holds the volume no longer exists.
+    pub(super) lacks_standby: bool,
 }
 
 impl Diagnosis {
     /// The severity of a volume that is Offline on purpose. A standby with all its replicas is no problem.
     pub(super) fn held(&self) -> Option<Health> {
-        let is_standby = self.causes == [Cause::Standby];
+        let is_standby = self.causes == [Cause::Standby] && !self.lacks_standby;
         self.causes.iter().any(|cause| cause.is_planned()).then_some(if is_standby {
             Health::Healthy
         } else {
@@ -42,6 +44,20 @@ pub(super) struct Related {
     pub(super) persistent_volumes: Vec<objects::PersistentVolume>,
     pub(super) contents: Vec<objects::Content>,
     pub(super) snapshots: Vec<objects::Snapshot>,
+    /// `None` if they cannot be read.
+    pub(super) standbys: Option<Vec<objects::Standby>>,
+}
+
+impl Related {
+    fn lacks_standby(&self, volume: &objects::Volume) -> bool {
+        let (Some(uid), Some(standbys)) = (standby_of(volume), &self.standbys) else { return false };
+        !standbys.iter().any(|standby| standby.metadata.uid == uid)
+    }
+}
+
+/// The uid of the VolumeStandby that holds the volume.
+pub(super) fn standby_of(volume: &objects::Volume) -> Option<&str> {
+    volume.metadata.label(STANDBY).and(volume.metadata.annotation(RESTORING))
 }
 
 /// The state for the phase of a pool, volume or replica.
@@ -83,7 +99,7 @@ fn refuses_writes(status: &objects::Phase, replicas: &[Replica], pools: &[Pool])
     })
 }
 
-fn diagnose(volume: &objects::Volume, replicas: &[&objects::Replica]) -> Diagnosis {
+fn diagnose(volume: &objects::Volume, replicas: &[&objects::Replica], lacks_standby: bool) -> Diagnosis {
     let stalled = replicas.iter().filter(|replica| {
         replica.status.as_ref().is_some_and(|status| has_cause(&status.conditions, Cause::RebuildStalled))
     });
@@ -96,6 +112,7 @@ fn diagnose(volume: &objects::Volume, replicas: &[&objects::Replica]) -> Diagnos
                 status.phase == "Healthy" || has_cause(&status.conditions, Cause::TargetNotServing)
             }),
         stalled_pools: pools.map(str::to_owned).collect(),
+        lacks_standby,
     }
 }
 
@@ -119,7 +136,8 @@ pub(super) fn assemble(listed: &[objects::Volume], related: &Related, pools: &[P
             // A released PersistentVolume may be left from an earlier PVC.
             let own = persistent.get(name).into_iter().flatten().copied();
             let bound = own.min_by_key(|one| one.status.as_ref().is_none_or(|status| status.phase != "Bound"));
-            let mut volume = volume(listed, bound);
+            let lacks_standby = related.lacks_standby(listed);
+            let mut volume = volume(listed, bound, lacks_standby);
             let leader = listed.status.as_ref().and_then(|status| status.leader.as_deref());
             let own_replicas = replicas.get(name).map_or(&[][..], Vec::as_slice);
             volume.replicas = own_replicas.iter().map(|r| replica(r, leader, pools)).collect();
@@ -134,7 +152,7 @@ pub(super) fn assemble(listed: &[objects::Volume], related: &Related, pools: &[P
             let claim = volume.namespace.as_deref().zip(volume.pvc.as_deref());
             volume.snapshots.extend(claim.and_then(|claim| waiting.get(&claim).cloned()).unwrap_or_default());
             volume.snapshots.sort_by_key(|snapshot| Reverse(snapshot.created_ms.unwrap_or(u64::MAX)));
-            (volume, diagnose(listed, own_replicas))
+            (volume, diagnose(listed, own_replicas, lacks_standby))
         })
         .collect();
     volumes.sort_by(|(a, _), (b, _)| (&a.namespace, &a.pvc, &a.name).cmp(&(&b.namespace, &b.pvc, &b.name)));
@@ -151,7 +169,7 @@ fn by_volume<'a, T>(all: &'a [T], volume: impl Fn(&'a T) -> Option<&'a str>) -> 
     groups
 }
 
-fn volume(listed: &objects::Volume, persistent: Option<&objects::PersistentVolume>) -> Volume {
+fn volume(listed: &objects::Volume, persistent: Option<&objects::PersistentVolume>, lacks_standby: bool) -> Volume {
     let (meta, none) = (&listed.metadata, objects::Phase::default());
     let status = listed.status.as_ref().unwrap_or(&none);
     // The annotations name the first claim. A retained volume may have been bound to another since.
@@ -175,6 +193,7 @@ fn volume(listed: &objects::Volume, persistent: Option<&objects::PersistentVolum
     let causes = [
         non_empty(&status.message),
         held_by(RESTORING).map(|_| match meta.label(STANDBY) {
+            Some(standby) if lacks_standby => format!("VolumeStandby {standby} was deleted, so it follows no backups"),
             Some(standby) => format!("it follows backups for VolumeStandby {standby}"),
             None => String::from("it is being restored from a backup"),
         }),

@@ -74,7 +74,12 @@ async fn inherit(
     claim: &PersistentVolumeClaim,
     entry: &mut StandbyClaimStatus,
 ) -> Result<(), Error> {
+    let is_left = claim.labels().get(STANDBY) == standby.metadata.name.as_ref()
+        && claim.annotations().contains_key(RESTORING)
+        && !is_held(claim, standby);
     let volume = match volumes::bound(context, claim).await {
+        // An adopted PVC is bound only a moment after its creation.
+        Err(error @ Error::Waiting(_)) if is_left => return Err(error),
         Err(Error::Waiting(_) | Error::Failed(_)) => return Ok(()),
         bound => bound?.volume,
     };

@@ -227,6 +227,24 @@ async fn a_recreated_standby_promotes_what_is_left_of_its_group() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_recreated_standby_waits_until_its_adopted_claims_are_bound() {
+    let (world, _tasks) = World::start();
+    follow(&world, &["data", "log"]).await;
+    let claims = status_of(&world)["claims"].clone();
+    let set_phase = |phase: &str| {
+        let edit = |claim: &mut PersistentVolumeClaim| claim.status.as_mut().unwrap().phase = Some(phase.to_owned());
+        world.sim.edit(SHOP, "log", edit).unwrap();
+    };
+    assert!(world.sim.delete::<VolumeStandby>(SHOP, NAME));
+    set_phase("Pending");
+    request(&world, NAME, SHOP, &["data", "log"]);
+    world.until("it waits", || says(&status_of(&world), "PVC log is not bound yet")).await;
+    set_phase("Bound");
+    reach(&world, "Following").await;
+    assert_eq!(status_of(&world)["claims"], claims);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_standby_writes_little_and_grows_once_its_class_allows_it() {
     let (world, _tasks) = World::start();
     follow(&world, &["data"]).await;
