@@ -164,6 +164,7 @@ cgroups_remove() {
 node_start_only() { # node
   network_attach "$1"
   if is_uml "$1"; then
+    uml_provide_library || return 1
     uml_make_disk "$1"
     machine_boot "$1" uml.sh "$UML_MEMORY_MB" "$(uml_cpu "$1")"
   else

@@ -15,6 +15,12 @@ uml_make_disk() { # node
   mkfs.ext4 -q -F -m 0 -E lazy_itable_init=1,lazy_journal_init=1 "$disk"
 }
 
+# Builds the library without which no guest boots on a processor with Intel AMX.
+uml_provide_library() {
+  [ -e "$BIN/wideregisters.so" ] ||
+    cc -O2 -shared -fPIC -o "$BIN/wideregisters.so" "$K8S_DIR/../tools/wideregisters.c"
+}
+
 # Prints a guest's core. On its first boot that is the core with the fewest guests of this cluster, and then of all clusters.
 uml_cpu() { # node
   local file=$STATE/$1/cpu ranges range cpu own all

@@ -4,7 +4,7 @@
 #
 # cluster: nodes=3 uml=1
 # minutes: 15
-# covers: tests/k8s/run
+# covers: tests/k8s/run tests/tools/wideregisters.c
 source "$K8S_LIB/scenario.sh"
 
 readonly SPACE=smoke

@@ -18,7 +18,7 @@ ethtool -K eth0 tx off >/dev/null
 
 mkdir -p /run/uml
 # Every system call in the guest switches between two host processes, which is much faster on one core.
-taskset --cpu-list "$2" \
+LD_PRELOAD=$HERE/bin/wideregisters.so taskset --cpu-list "$2" \
   linux.uml mem="$1M" rootfstype=hostfs rootflags=/ ro init="$HERE/lib/guest.sh" ubd0="$HERE/disk/disk.img" \
   uml_dir=/run/uml/ umid=guest vec0:transport=tap,ifname=tap0,depth=128,gro=1 \
   "hostname=$(hostname)" panic=-1 quiet con=null con0=null,fd:1 con1=null,fd:1 </dev/null >>"$HERE/log/console.log" 2>&1 &
