@@ -75,7 +75,8 @@ readonly KERNEL="linux.uml:user-mode-linux iscsid:open-iscsi mkfs.ext4:e2fsprogs
 readonly MOUNTED="nbdfuse:libnbd-bin losetup:mount mariadbd:mariadb-server-core mariadb:mariadb-client-core sysbench:sysbench"
 readonly CLUSTER="etcd:etcd-server containerd:containerd runc:runc crun:crun /usr/lib/cni/bridge:containernetworking-plugins
   iptables:iptables conntrack:conntrack openssl:openssl nsenter:util-linux mount:mount sysctl:procps socat:socat jq:jq tgtd:tgt
-  cryptsetup:cryptsetup-bin dmsetup:dmsetup smartctl:smartmontools setfacl:acl setfattr:attr setcap:libcap2-bin"
+  cryptsetup:cryptsetup-bin dmsetup:dmsetup smartctl:smartmontools setfacl:acl setfattr:attr setcap:libcap2-bin
+  iscsi-inq:libiscsi-bin"
 readonly CEPH="ceph-mon:ceph-mon ceph-osd:ceph-osd rbd:ceph-common"
 readonly BENCH="openssl:openssl python3:python3"
 readonly MOCKS="protoc:protobuf-compiler ip:iproute2 /usr/lib/python3/dist-packages/aiohttp:python3-aiohttp
@@ -319,7 +320,7 @@ case $purpose in run | test | k8s | semver | package | arm64) need "Rust $RUST_N
 case $purpose in run | semver | package) ;; *) need "Python $PYTHON_NEEDED" '' install_python ;; esac
 case $purpose in test | bench | bench-all) need "GCC $GCC_NEEDED" '' install_gcc ;; esac
 if is_cross_build; then need "the Rust target $machine-unknown-linux-gnu, which needs rustup" '' install_rust_target; fi
-case $purpose in test | migration | bench-all | arm64) need "qemu-img with its iSCSI driver" iscsi install_qemu ;; esac
+case $purpose in test | k8s | migration | bench-all | arm64) need "qemu-img with its iSCSI driver" iscsi install_qemu ;; esac
 case $purpose in test | package | arm64) need helm chart install_program kubernetes-helm=4 helm ;; esac
 case $purpose in
   test | k8s)
