@@ -2,6 +2,7 @@
 
 import subprocess
 from collections.abc import Iterator
+from dataclasses import replace
 from datetime import timedelta
 from pathlib import Path
 
@@ -10,7 +11,8 @@ from step import CRATE_TESTS, EVERYTHING, SIMULATOR, SUITES, SYSTEM_TESTS, Step,
 INSTALL = "scripts/install-tools.sh"
 # As in tests/k8s/run. --examples selects the features that the tests use, so the binary is built once.
 DEV_BUILD = "cargo build --locked --package ballast --bins --examples"
-KUBERNETES = ("charts/", "examples/", "tests/k8s/")
+HARNESS = "tests/k8s/"
+KUBERNETES = ("charts/", "examples/", HARNESS)
 METRICS = "docs/reference/metrics.md"
 # The Rust tests that read pages, as filters of cargo-nextest. They have steps of their own.
 CRATE_PAGE_TESTS = (
@@ -22,7 +24,11 @@ SYSTEM_PAGE_TESTS = "test(a_port_in_use_does_not_stop_io)"
 
 
 def all_steps() -> list[Step]:
-    return [*tiers(), *manual(), *clusters(), *soaks(), *packages(), advisories()]
+    return [*without_cluster(tiers()), *manual(), *clusters(), *soaks(), *without_cluster(packages()), advisories()]
+
+
+def without_cluster(steps: Iterator[Step]) -> Iterator[Step]:
+    return (replace(step, ignores=(*step.ignores, HARNESS)) for step in steps)
 
 
 def tiers() -> Iterator[Step]:
