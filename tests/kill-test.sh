@@ -8,5 +8,7 @@ cd "$(dirname "$0")/.."
 ./scripts/install-tools.sh --for core --skip s3
 export PATH=$PATH:${CARGO_HOME:-$HOME/.cargo}/bin:$PWD/target/tools
 export KILL_SECONDS=${KILL_SECONDS:-1800}
+# Only the program is a release build, as in tests/soak.sh.
 cargo build --release -p ballast
-exec cargo test --release -p ballast-tests --test system -- kill_test::answered_writes_survive_kills
+export BALLAST_BIN=${BALLAST_BIN:-$(realpath "${CARGO_TARGET_DIR:-target}/release/ballast")}
+exec cargo test -p ballast-tests --test system -- kill_test::answered_writes_survive_kills

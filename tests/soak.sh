@@ -51,10 +51,12 @@ for name in "$@"; do
     seq "$first" 5 $((first + ${STANDBY_SEEDS:-2000} - 1)) |
       xargs -P $((4 * $(nproc))) -I{} env STANDBY_FIRST={} STANDBY_SEEDS=5 "$program" --quiet --exact accidents::every_rule_survives_accidents
   else
+    # Only the program is a release build. The tests have other features, so theirs would compile every library again.
     cargo build --release -p ballast
+    export BALLAST_BIN=${BALLAST_BIN:-$(realpath "${CARGO_TARGET_DIR:-target}/release/ballast")}
     # A filter that matches nothing would pass.
-    listed=$(cargo test --release -p ballast-tests --test system -- --list "$name::")
+    listed=$(cargo test -p ballast-tests --test system -- --list "$name::")
     grep -q "^$name::" <<<"$listed" || { echo "there is no part or system test '$name'" >&2; exit 2; }
-    cargo test --release -p ballast-tests --test system "${no_run[@]}" -- "$name::"
+    cargo test -p ballast-tests --test system "${no_run[@]}" -- "$name::"
   fi
 done
