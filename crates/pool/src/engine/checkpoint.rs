@@ -60,7 +60,7 @@ pub(crate) fn run(engine: &Engine) -> Result<()> {
     let result = gc::step(engine).and_then(|more| write(engine).map(|()| more));
     pace.stop_throttling();
     match &result {
-        Ok(true) => engine.state().request_checkpoint(),
+        Ok(true) => engine.state().request_gc(),
         Ok(false) => {}
         Err(error) => engine.fault(&format!("checkpoint failed: {error}")),
     }
@@ -106,7 +106,7 @@ pub(crate) fn run_around(engine: &Engine, work: impl FnOnce()) -> Result<()> {
     work();
     commit(engine, frozen)?;
     if more {
-        engine.state().request_checkpoint();
+        engine.state().request_gc();
     }
     Ok(())
 }

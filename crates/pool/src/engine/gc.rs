@@ -10,11 +10,10 @@ use super::{Engine, teardown};
 use crate::blockmap::gc::{Job, STEP_LEAVES, Work, decode_piece};
 use crate::blockmap::versions::{self, Run};
 use crate::error::{Result, unless_damaged};
-use crate::state::Kind;
 
 /// Takes a step for every slot. Returns whether work remains for the next checkpoint.
 pub(super) fn step(engine: &Engine) -> Result<bool> {
-    let slots: Vec<(u32, Kind)> = engine.state().replicas().values().map(|rs| (rs.slot(), rs.kind())).collect();
+    let slots = engine.state().begin_gc_round();
     // Simulations have small volumes, and need small steps to see the states in between.
     let mut budget =
         if engine.is_manual() { 1 << (engine.state().checkpoints().count() % 14) } else { teardown::LEAVES };
@@ -117,14 +116,14 @@ mod tests {
     use ballast_api::{SnapshotId, VolumeId};
 
     use super::*;
-    use crate::LogOp;
     use crate::admin::ownership::Problem;
     use crate::blockmap::versions::whole_versions;
+    use crate::engine::checkpoint;
     use crate::format::root::leaf_key;
-    use crate::inspect_on;
     use crate::meta::Change;
     use crate::sim::SimDisks;
     use crate::testing::{open, pool, replica, run, wait, writes};
+    use crate::{LogOp, Pool, inspect_on};
 
     /// Counts the stored leaf versions and dead list pieces.
     fn stored(disks: &SimDisks) -> (u64, u64) {
@@ -132,6 +131,47 @@ mod tests {
         assert_eq!(report.problems, Vec::<String>::new());
         let count = |key| report.metadata.iter().find(|kind| kind.key == key).unwrap().count;
         (count('L') + count('O'), count('D'))
+    }
+
+    /// Does what an idle pool does: only the checkpoints that are due.
+    fn settle(pool: &Pool) {
+        for _ in 0..100 {
+            if !pool.engine().state().checkpoints().is_due() {
+                return;
+            }
+            wait(pool.checkpoint()).unwrap();
+        }
+        panic!("the checkpoints do not end");
+    }
+
+    /// Runs `change` after a checkpoint's step of garbage collection, and before its freeze.
+    fn after_the_step(pool: &Pool, change: impl FnOnce()) {
+        settle(pool);
+        assert!(!step(pool.engine()).unwrap(), "the step itself requests another checkpoint");
+        change();
+        checkpoint::write(pool.engine()).unwrap();
+        settle(pool);
+    }
+
+    #[test]
+    fn a_replica_deleted_during_a_checkpoint_is_freed_in_an_idle_pool() {
+        let (_disks, pool) = pool();
+        let one = replica(&pool, 1, 3);
+        run(&pool, &one, writes(3, 1));
+        after_the_step(&pool, || wait(pool.delete_replica(one.volume())).unwrap());
+        assert_eq!(pool.stats().allocated_bytes, 0);
+    }
+
+    #[test]
+    fn a_snapshot_deleted_during_a_checkpoint_is_freed_in_an_idle_pool() {
+        let (_disks, pool) = pool();
+        let (one, snapshot) = (replica(&pool, 1, 3), SnapshotId::random());
+        run(&pool, &one, writes(3, 1));
+        run(&pool, &one, [LogOp::Snapshot(snapshot)]);
+        run(&pool, &one, writes(3, 2));
+        assert_ne!(pool.stats().snapshot_bytes, 0);
+        after_the_step(&pool, || assert!(one.discard_snapshots(&[snapshot])));
+        assert_eq!(pool.stats().snapshot_bytes, 0);
     }
 
     #[test]

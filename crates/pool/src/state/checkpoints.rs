@@ -25,6 +25,8 @@ pub(crate) struct Checkpoints {
     interval: Option<Duration>,
     changed_at: Option<Instant>,
     requested: bool,
+    /// There is garbage that no step of garbage collection has seen. Only a later step satisfies that request.
+    has_garbage: bool,
     /// A thread is blocked until the next checkpoint starts.
     demanded: bool,
     waiters: Vec<Waiter>,
@@ -34,7 +36,8 @@ pub(crate) struct Checkpoints {
 impl Checkpoints {
     pub(super) fn new(count: u64, interval: Option<Duration>) -> Self {
         let (waiters, staged) = (Vec::new(), Staged::default());
-        Self { count, interval, changed_at: None, requested: false, demanded: false, waiters, staged }
+        let (requested, has_garbage, demanded) = (false, false, false);
+        Self { count, interval, changed_at: None, requested, has_garbage, demanded, waiters, staged }
     }
 
     /// Completed checkpoints. A store read that sees this change may have returned stale data.
@@ -55,6 +58,15 @@ impl Checkpoints {
 
     pub(super) fn request_if(&mut self, condition: bool) {
         self.requested |= condition;
+    }
+
+    /// Requests a checkpoint with garbage collection. One that is past that step, or has none, does not count.
+    pub(super) fn request_gc(&mut self) {
+        (self.requested, self.has_garbage) = (true, true);
+    }
+
+    pub(super) fn begin_gc(&mut self) {
+        self.has_garbage = false;
     }
 
     /// Requests a checkpoint that runs at full speed, because the caller is blocked on it.
@@ -104,7 +116,7 @@ impl Checkpoints {
     }
 
     pub(super) fn begin(&mut self) -> Staged {
-        (self.changed_at, self.requested, self.demanded) = (None, false, false);
+        (self.changed_at, self.requested, self.demanded) = (None, self.has_garbage, false);
         let mut staged = std::mem::take(&mut self.staged);
         staged.changes.extend(staged.removed_slots.iter().map(|slot| Change::Delete(replica_key(*slot))));
         staged

@@ -139,7 +139,7 @@ impl State {
             // This may have been the last clone of a hidden snapshot.
             if let Some(rs) = origin.and_then(|origin| self.replicas.get_mut(origin.slot)) {
                 rs.mark_dirty();
-                self.checkpoints.request();
+                self.checkpoints.request_gc();
             }
         }
         let leaves = frozen.leaves.len();
@@ -150,7 +150,9 @@ impl State {
         }
         for replica in frozen.replicas {
             let Some(rs) = self.replicas.get_mut(replica.slot()) else { continue };
-            self.checkpoints.request_if(replica.retires_snapshots());
+            if replica.retires_snapshots() {
+                self.checkpoints.request_gc();
+            }
             rs.checkpoint_durable(replica, self.checkpoints.count());
         }
         self.checkpoints.request_if(self.leaves.shrink(&mut self.replicas));

@@ -1,7 +1,7 @@
 //! The results of garbage collection and teardown. Each stages its changes to the store and frees its
 //! blocks for the same checkpoint.
 
-use super::State;
+use super::{Kind, State};
 use crate::blockmap::gc::{Compaction, Job, Work};
 use crate::blockmap::teardown::{Floor, Teardown};
 use crate::blockmap::{BlockMap, LeafCache};
@@ -15,6 +15,17 @@ impl State {
     /// Adds changes that free no blocks to the next checkpoint.
     pub(crate) fn stage(&mut self, changes: impl IntoIterator<Item = Change>) {
         self.checkpoints.stage(changes);
+    }
+
+    /// Returns the slots that take a step. Garbage that arises from now on needs another round.
+    pub(crate) fn begin_gc_round(&mut self) -> Vec<(u32, Kind)> {
+        self.checkpoints.begin_gc();
+        self.replicas.values().map(|rs| (rs.slot(), rs.kind())).collect()
+    }
+
+    /// Makes a checkpoint with garbage collection due.
+    pub(crate) fn request_gc(&mut self) {
+        self.checkpoints.request_gc();
     }
 
     pub(crate) fn begin_gc_step(&mut self, slot: u32) -> Work {

@@ -29,7 +29,7 @@ impl State {
     pub(crate) fn abandon_staging(&mut self, slot: u32) -> bool {
         let Ok(staging) = self.replicas.staging_mut(slot) else { return false };
         staging.abandon_staging();
-        self.checkpoints.request();
+        self.checkpoints.request_gc();
         self.checkpoints.note_change();
         true
     }
@@ -78,6 +78,7 @@ impl State {
         let mut frees = Vec::new();
         self.replicas.swap(old, new, at, blob, &mut frees)?;
         self.alloc.free_after_checkpoint(frees);
+        self.checkpoints.request_gc();
         self.checkpoints.note_change();
         Ok(())
     }

@@ -67,7 +67,7 @@ impl State {
     pub(crate) fn delete_replica(&mut self, slot: u32, done: Done) {
         let mut frees = Vec::new();
         self.replicas.delete(slot, &mut frees);
-        self.checkpoints.request();
+        self.checkpoints.request_gc();
         self.push_freeing(slot, Record::Delete { slot }, frees, Some(done));
     }
 
@@ -97,7 +97,7 @@ impl State {
         let Some(rs) = self.replicas.get_mut(slot) else { return };
         rs.map_mut().retire(generation, self.checkpoints.count());
         rs.mark_dirty();
-        self.checkpoints.request();
+        self.checkpoints.request_gc();
         self.checkpoints.note_change();
     }
 
