@@ -13,6 +13,11 @@ const READ: Cost = Cost { polls: 8.0, allocations: 10.0, copied_kib: 16.0 };
 const ROUNDS: u32 = 10;
 /// If I/O takes longer on average, the leader's commit timer fires between writes.
 const SLOW_IO: Duration = Duration::from_millis(6);
+/// The bounds are for an I/O that takes at most this long.
+const FAST_IO: Duration = Duration::from_millis(3);
+/// Timers poll by the clock, so a slower I/O counts more of their polls. With `iobench --rate`, a write counts 39.9 polls
+/// at 3.3 ms and 40.5 at 5.9 ms.
+const TIMER_POLLS_PER_SECOND: f64 = 250.0;
 const TMPFS: rustix::fs::FsWord = 0x0102_1994;
 
 pub(crate) const TESTS: &[Test] = &[("small_io_stays_within_its_budget", small_io_stays_within_its_budget)];
@@ -30,10 +35,11 @@ fn small_io_stays_within_its_budget() -> TestResult {
         for _ in 0..ROUNDS {
             let began = Instant::now();
             let cost = meter.measure(kind, "4k", 1, ops)?;
-            fastest = fastest.min(began.elapsed() / ops);
-            println!("io_cost: {kind} takes {cost}");
+            let each = began.elapsed() / ops;
+            fastest = fastest.min(each);
+            println!("io_cost: {kind} takes {cost}, in {each:.1?}");
             ensure!(cost.polls >= bound.polls / 2.0, "too few polls; a probed function may have been renamed");
-            is_within = cost.polls <= bound.polls
+            is_within = cost.polls - extra_timer_polls(each) <= bound.polls
                 && cost.allocations <= bound.allocations
                 && cost.copied_kib <= bound.copied_kib;
             if is_within {
@@ -46,4 +52,10 @@ fn small_io_stays_within_its_budget() -> TestResult {
         ensure!(is_within, "{kind} exceeds {bound}");
     }
     Ok(Outcome::Passed)
+}
+
+/// The polls that timers add to an I/O which takes `each` instead of [`FAST_IO`]. It stays below one, so that it cannot
+/// stand in for a whole hand-off.
+fn extra_timer_polls(each: Duration) -> f64 {
+    (each.clamp(FAST_IO, SLOW_IO) - FAST_IO).as_secs_f64() * TIMER_POLLS_PER_SECOND
 }
