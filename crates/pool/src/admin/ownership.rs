@@ -159,7 +159,10 @@ impl<'a> Checker<'a> {
                     continue;
                 }
                 self.claim(owner, entry.addr(), what);
-                self.verify(owner, *entry, what)?;
+                // Nothing reads or repairs the other blocks of a deleted replica, which only wait to be freed.
+                if rs.kind() == Kind::Live || rs.map().lineage().is_shared(entry.birth()) {
+                    self.verify(owner, *entry, what)?;
+                }
                 if !settled {
                     dead.remove(&entry.addr());
                 }

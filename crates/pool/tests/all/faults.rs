@@ -224,6 +224,29 @@ fn corrupt_blocks_are_never_returned() {
     assert_eq!(report.problems.len(), 1, "{report}");
 }
 
+/// A rebuild leaves its receiver's old copy in this state, with the damage that it was meant to remove.
+#[test]
+fn a_bad_block_of_a_deleted_replica_is_a_problem_only_if_a_clone_needs_it() {
+    let (disks, pool) = pool(200);
+    let (store, snapshot) = (create(&pool, 1), SnapshotId::random());
+    put(&pool, &store, vec![write(1, 70, &[1]), plain(2, LogOp::Snapshot(snapshot)), write(3, 71, &[2])]).unwrap();
+    ready(store.apply(3, &[], None)).unwrap();
+    ready(pool.clone_replica(volume(1), snapshot, volume(2), store.config())).unwrap();
+    ready(pool.delete_replica(volume(1))).unwrap();
+    let spoil = |nth: u64| {
+        disks.damage(0, EXTENTS + nth * 4096, |page| {
+            assert!(*page == block(nth + 1)[..]);
+            page[9] ^= 1;
+        });
+        inspect_on(disks.copy().devices(), true).unwrap()
+    };
+    let report = spoil(1);
+    assert_eq!((report.replicas[0].kind, report.replicas[0].mapped), ("deleted replica", 2), "{report}");
+    assert!(report.problems.is_empty(), "{report}");
+    let report = spoil(0);
+    assert!(matches!(&report.problems[..], [problem] if problem.contains("lba 70")), "{report}");
+}
+
 #[test]
 fn a_damaged_block_is_repaired_in_place_only_with_matching_contents() {
     let (disks, pool) = pool(200);

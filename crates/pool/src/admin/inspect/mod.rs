@@ -37,7 +37,7 @@ const KINDS: [(char, &str); 10] = [
     ('s', "the scrub's record"),
 ];
 
-/// Inspects a pool that is not open. With `verify`, every payload is read and checked.
+/// Inspects a pool that is not open. With `verify`, every payload that is still needed is read and checked.
 pub fn inspect(paths: &[PathBuf], verify: bool) -> Result<InspectReport, PoolError> {
     inspect_on(open_read_only(paths)?, verify)
 }
