@@ -1,6 +1,6 @@
 """Pools and targets that respond to the operator's polls, over gRPC with mutual TLS.
 
-The pools behave like those of version 0.1.0, which always list all their snapshots.
+The pools always list all their snapshots, like those of version 0.1.0.
 """
 
 import asyncio
@@ -41,14 +41,19 @@ class Processes:
         self.peers: dict[str, bytes] = {}
         # Each pool's report, and the inputs that it was built from.
         self.reports: dict[str, tuple[object, bytes]] = {}
+        # By pool and volume.
+        self.descriptions: dict[tuple[str, bytes], bytes] = {}
         self.polled_targets: set[str] = set()
         self.servers: list[grpc.aio.Server] = []
 
     async def serve_pools(self, secret: str) -> None:
-        services: Services = {
-            f"{proto.DESCRIPTOR.package}.PoolControl": {"Report": self._report, "SetPeers": self._set_peers}
+        methods: dict[str, Handler] = {
+            "Report": self._report,
+            "SetPeers": self._set_peers,
+            "GetDescription": self._get_description,
+            "SetDescription": self._set_description,
         }
-        await self._serve(POOL_PORT, secret, services)
+        await self._serve(POOL_PORT, secret, {f"{proto.DESCRIPTOR.package}.PoolControl": methods})
 
     async def serve_targets(self, secret: str) -> None:
         services: Services = {
@@ -87,6 +92,17 @@ class Processes:
 
     async def _set_peers(self, request: bytes, call: grpc.aio.ServicerContext) -> bytes:
         self.peers[self._service(call)] = request
+        return b""
+
+    async def _get_description(self, request: bytes, call: grpc.aio.ServicerContext) -> bytes:
+        pool = self._service(call)
+        await self._hang_if_dead(self.cluster.pool_nodes[pool], call)
+        return self.descriptions.get((pool, proto.VolumeRef.FromString(request).volume), b"")
+
+    async def _set_description(self, request: bytes, call: grpc.aio.ServicerContext) -> bytes:
+        pool, wanted = self._service(call), proto.SetDescriptionRequest.FromString(request)
+        await self._hang_if_dead(self.cluster.pool_nodes[pool], call)
+        self.descriptions[pool, wanted.volume] = wanted.description.SerializeToString()
         return b""
 
     async def _report(self, _: bytes, call: grpc.aio.ServicerContext) -> bytes:
@@ -151,6 +167,6 @@ class Processes:
             proto.Peer(pool=uuid.UUID(peer["pool"]).bytes, endpoint=peer["endpoint"]) for peer in table["replicas"]
         ]
         served = proto.TargetVolumeStatus(
-            volume=volume.id.bytes, state="online", sessions=1, blocks=BLOCKS, replicas=replicas
+            volume=volume.id.bytes, iqn=table["iqn"], state="online", sessions=1, blocks=BLOCKS, replicas=replicas
         )
         return bytes(proto.TargetStatus(volumes=[served]).SerializeToString())
