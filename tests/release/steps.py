@@ -120,7 +120,8 @@ def soaks() -> Iterator[Step]:
         ("kills", 30, "tests/kill-test.sh"),
     ):
         limit = minutes + 240
-        yield Step(f"soak-{name}", limit, command, reads=(SYSTEM_TESTS,), ignores=KUBERNETES, soak_minutes=minutes)
+        reads = (SYSTEM_TESTS, "examples/check-database.sh") if name == "database" else (SYSTEM_TESTS,)
+        yield Step(f"soak-{name}", limit, command, reads=reads, ignores=KUBERNETES, soak_minutes=minutes)
     for name, part, suite in (
         ("fresh-seeds", "fresh", SIMULATOR),
         ("soak-simulation", "simulation", SIMULATOR),
