@@ -301,6 +301,8 @@ impl Member {
         if let Err(error) = tokio::spawn(async move { raft.shutdown().await }).await.flatten() {
             tracing::warn!(volume = %self.volume, %error, "Raft member did not stop cleanly");
         }
+        // A finished round holds blocks, and only the task that has just ended would let it expire.
+        self.transfers.give_up();
     }
 
     /// The volume's id.

@@ -75,3 +75,33 @@ impl PartialRebuild {
         self.slot().take_if(|(kept, _)| kept == id).map(|(_, installer)| installer)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use ballast_api::{BlockCount, VolumeId};
+    use ballast_pool::sim::SimDisks;
+    use ballast_pool::{OpenOptions, Pool, PoolConfig};
+
+    use super::*;
+    use crate::group::member::{Member, MemberConfig};
+    use crate::transport::directory::Directory;
+
+    /// A target's idle session keeps a member alive after its replica has been deleted.
+    #[tokio::test]
+    async fn a_stopped_member_holds_no_round() {
+        let disks = SimDisks::new(&[64 << 20]);
+        let sizes = PoolConfig { journal_bytes: Some(512 << 10), meta_bytes: Some(8 << 20), ..PoolConfig::default() };
+        Pool::create_on(&disks.devices(), &PoolConfig { name: "rounds".to_owned(), ..sizes }).unwrap();
+        let pool = Pool::open_on(disks.devices(), OpenOptions::default()).unwrap();
+        let (volume, directory) = (VolumeId::random(), Directory::new(pool.id()));
+        let config = MemberConfig { name: String::new(), replica: ReplicaId(1), members: Vec::new() };
+        let store = pool.create_replica(volume, config.to_replica_config(BlockCount(8)).unwrap()).await.unwrap();
+        let member = Member::start(pool, volume, directory).await.unwrap();
+
+        let round = Round::new(Bytes::new(), store.begin_export().await.unwrap(), 0);
+        member.transfers().begin(ReplicaId(2), 0).put_round(round);
+        assert!(member.transfers().is_sending());
+        member.stop().await;
+        assert!(!member.transfers().is_sending());
+    }
+}
