@@ -69,12 +69,15 @@ fn self_checksummed(fill: u8, (seed, xor): (u32, u32)) -> Vec<u8> {
     block
 }
 
+/// Whether every block that ends in a common CRC-32 of its own has this CRC.
+pub(crate) fn is_shared_crc(crc: u32) -> bool {
+    SHARED_CRCS.contains(&crc)
+}
+
 /// Whether the map must keep a block's hash. `others` are the CRCs of the block that it replaces and
 /// of its neighbours with other contents, which reveal shared CRCs that are not known in advance.
 pub(crate) fn is_ambiguous(crc: u32, hash: u32, mut others: impl Iterator<Item = u32>) -> bool {
-    hash != *ZERO_HASH
-        && !PoolBug::CacheByCrc.is_planted()
-        && (SHARED_CRCS.contains(&crc) || others.any(|other| other == crc))
+    hash != *ZERO_HASH && !PoolBug::CacheByCrc.is_planted() && (is_shared_crc(crc) || others.any(|other| other == crc))
 }
 
 #[cfg(test)]

@@ -56,11 +56,15 @@ impl BlockVersion {
         self.shown.iter().any(|span| span.contains(indices.start()) && span.contains(indices.end()))
     }
 
-    /// Whether `source` certainly is this version.
+    /// Whether `source` is this version.
     pub(crate) fn is_held_by(&self, source: &Self) -> bool {
+        // A replica that has left its group never learns whether its last entries were committed, and the tag is gone
+        // once the log is purged. Another entry would need the same index, address and CRC. If that CRC is likely to be
+        // shared, only the hash can decide.
+        let is_recognised = self.tag.is_none() && !self.has_hash() && !checksum::is_shared_crc(self.crc);
         let same_entry = self.written_by.is_some()
             && self.written_by == source.written_by
-            && (source.is_applied || self.tag == source.tag);
+            && (source.is_applied || self.tag == source.tag || is_recognised);
         let meet = |a: &RangeInclusive<u64>, b: &RangeInclusive<u64>| a.start() <= b.end() && b.start() <= a.end();
         (self.lba, self.crc) == (source.lba, source.crc)
             && (same_entry
@@ -211,12 +215,24 @@ mod tests {
     }
 
     #[test]
-    fn an_unapplied_entry_is_a_source_only_with_the_same_tag() {
+    fn an_unapplied_entry_with_another_tag_is_no_source() {
         let wanted = version(Some(7), Some(1), true, &[]);
         assert!(wanted.is_held_by(&version(Some(7), None, true, &[])));
         assert!(wanted.is_held_by(&version(Some(7), Some(1), false, &[])));
         assert!(!wanted.is_held_by(&version(Some(7), Some(2), false, &[])));
         assert!(!wanted.is_held_by(&version(Some(6), Some(1), true, &[])));
+    }
+
+    #[test]
+    fn after_a_purge_an_unapplied_entry_is_a_source_unless_its_crc_may_be_shared() {
+        let (wanted, source) = (version(Some(7), None, true, &[(7, 9)]), version(Some(7), Some(1), false, &[]));
+        assert!(wanted.is_held_by(&source));
+        assert!(!wanted.is_held_by(&version(Some(6), Some(1), false, &[])));
+        assert!(!version(None, None, true, &[(7, 9)]).is_held_by(&source), "its birth was rounded");
+        assert!(!BlockVersion { hash: 5, ..wanted.clone() }.is_held_by(&source));
+        // Blocks from before format 7 have no hash, even if they end in their own CRC-32.
+        let crc = 0x2144_df1c;
+        assert!(!BlockVersion { crc, ..wanted }.is_held_by(&BlockVersion { crc, ..source }));
     }
 
     proptest! {
