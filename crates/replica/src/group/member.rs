@@ -301,8 +301,9 @@ impl Member {
         if let Err(error) = tokio::spawn(async move { raft.shutdown().await }).await.flatten() {
             tracing::warn!(volume = %self.volume, %error, "Raft member did not stop cleanly");
         }
-        // A finished round holds blocks, and only the task that has just ended would let it expire.
+        // A full rebuild holds blocks between its rounds, on both sides, and a session may keep this member for long.
         self.transfers.give_up();
+        self.partial_rebuild.discard();
     }
 
     /// The volume's id.

@@ -71,6 +71,12 @@ impl PartialRebuild {
         });
     }
 
+    /// Frees the blocks that are kept, if any.
+    pub(crate) fn discard(&self) {
+        let kept = self.slot().take();
+        drop(kept);
+    }
+
     pub(super) fn take(&self, id: &Bytes) -> Option<Installer> {
         self.slot().take_if(|(kept, _)| kept == id).map(|(_, installer)| installer)
     }
@@ -80,7 +86,7 @@ impl PartialRebuild {
 mod tests {
     use ballast_api::{BlockCount, VolumeId};
     use ballast_pool::sim::SimDisks;
-    use ballast_pool::{OpenOptions, Pool, PoolConfig};
+    use ballast_pool::{History, LogMark, OpenOptions, Pool, PoolConfig};
 
     use super::*;
     use crate::group::member::{Member, MemberConfig};
@@ -101,7 +107,10 @@ mod tests {
         let round = Round::new(Bytes::new(), store.begin_export().await.unwrap(), 0);
         member.transfers().begin(ReplicaId(2), 0).put_round(round);
         assert!(member.transfers().is_sending());
+        let (id, at) = (Bytes::from_static(b"round"), LogMark { index: 1, tag: [0; 16] });
+        member.kept().keep(id.clone(), store.begin_install(at, Bytes::new(), &History::default()).unwrap());
         member.stop().await;
         assert!(!member.transfers().is_sending());
+        assert!(member.kept().take(&id).is_none());
     }
 }
