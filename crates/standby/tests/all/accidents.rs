@@ -195,9 +195,12 @@ impl Model {
     /// Rule 1. A restore records damage, which would help the shipper, so this reads a copy.
     async fn check_restorable(&self) {
         let copy = self.world.path("checked");
-        assert!(
+        // The last request of an interrupted expiry may still be renaming or deleting a file.
+        until("the repository is copied", async || {
+            _ = std::fs::remove_dir_all(&copy);
             Command::new("cp").arg("-rl").args([&self.world.path("repository"), &copy]).status().unwrap().success()
-        );
+        })
+        .await;
         _ = std::fs::remove_dir_all(copy.join("locks"));
         let repository = Repository::open(&settings(copy.clone())).await.unwrap();
         let mut sets = BTreeMap::<_, Vec<BackupInfo>>::new();
