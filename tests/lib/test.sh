@@ -248,7 +248,8 @@ for step in all_steps(): results.record(step, "passed", 1)'
   repeats README.md "$always scenario-14-csi-manual"
   repeats tests/k8s/scenarios/22-csi-fencing.sh "$always scenario-22-csi-fencing nvme-scenario-22 nvme-secret-nqn-scenario-22"
   repeats tests/semver.sh "semver $always"
-  repeats crates/pool/tests/all.rs "$tiers soak-seeds soak-standby"
+  repeats crates/pool/tests/all.rs "$tiers soak-seeds"
+  repeats crates/standby/tests/all/main.rs "$tiers$(printf ' soak-standby-%s' 1 2 3 4)"
   repeats tests/sim/src/main.rs "$tiers fresh-seeds soak-simulation"
   repeats tests/system/main.rs "$tiers$(printf ' soak-%s' undo campaign campaign-single-target file_systems database kills)"
   git reset --quiet --hard passed

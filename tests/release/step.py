@@ -10,6 +10,7 @@ RESULTS = "tests/release/results.tsv"
 STEP_LIST = "tests/release/steps.py"
 SCENARIOS = ("tests/k8s/scenarios/", "benches/cluster/")
 # The suites in Rust, which no program contains. A step reads only those that it declares.
+# It can also declare the tests of single crates.
 CRATE_TESTS, SYSTEM_TESTS, SIMULATOR = SUITES = ("crates/*/tests/", "tests/system/", "tests/sim/src/")
 IN_CRATE_TESTS = re.compile(r"^crates/[^/]+/tests/")
 # A step reads one of these only if its command names it.
@@ -59,9 +60,10 @@ class Step:
     def can_read(self, path: str) -> bool:
         if path == RESULTS:
             return False
-        path = IN_CRATE_TESTS.sub(CRATE_TESTS, path)
         if path == self.scenario or path.startswith(self.reads):
             return True
+        if IN_CRATE_TESTS.match(path):
+            return CRATE_TESTS in self.reads
         if path in SCRIPTS:
             return path in self.command
         return not (is_page(path) or path.startswith((STEP_LIST, *SCENARIOS, *SUITES, *self.ignores)))

@@ -6,7 +6,7 @@ from dataclasses import replace
 from datetime import timedelta
 from pathlib import Path
 
-from step import CRATE_TESTS, EVERYTHING, SIMULATOR, SUITES, SYSTEM_TESTS, Step, is_page
+from step import EVERYTHING, SIMULATOR, SUITES, SYSTEM_TESTS, Step, is_page
 
 INSTALL = "scripts/install-tools.sh"
 # As in tests/k8s/run. --examples selects the features that the tests use, so the binary is built once.
@@ -122,14 +122,21 @@ def soaks() -> Iterator[Step]:
         limit = minutes + 240
         reads = (SYSTEM_TESTS, "examples/check-database.sh") if name == "database" else (SYSTEM_TESTS,)
         yield Step(f"soak-{name}", limit, command, reads=reads, ignores=KUBERNETES, soak_minutes=minutes)
-    for name, part, suite in (
-        ("fresh-seeds", "fresh", SIMULATOR),
-        ("soak-simulation", "simulation", SIMULATOR),
-        ("soak-seeds", "seeds", CRATE_TESTS),
-        ("soak-standby", "standby", CRATE_TESTS),
-    ):
-        command, build = f"tests/soak.sh {part}", f"tests/soak.sh --build {part}"
-        yield Step(name, 360, command, reads=(suite,), ignores=KUBERNETES, tools="--for system", build=build)
+    yield seeded("fresh-seeds", "fresh", (SIMULATOR,))
+    yield seeded("soak-simulation", "simulation", (SIMULATOR,))
+    yield seeded("soak-seeds", "seeds", tests_of("pool", "replica", "client", "target"))
+    # The 2,000 seeds take hours, and an interrupted step starts again. Each quarter takes its own random start.
+    for quarter in "1234":
+        yield seeded(f"soak-standby-{quarter}", "standby", tests_of("standby"), "STANDBY_SEEDS=500 ")
+
+
+def seeded(name: str, part: str, suites: tuple[str, ...], variables: str = "") -> Step:
+    command, build = f"{variables}tests/soak.sh {part}", f"tests/soak.sh --build {part}"
+    return Step(name, 360, command, reads=suites, ignores=KUBERNETES, tools="--for system", build=build)
+
+
+def tests_of(*crates: str) -> tuple[str, ...]:
+    return tuple(f"crates/{crate}/tests/" for crate in crates)
 
 
 def packages() -> Iterator[Step]:
