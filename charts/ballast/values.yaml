@@ -154,7 +154,7 @@ operator:
   extraEnv: []
   resources:
     requests: {cpu: 50m, memory: 64Mi}
-    limits: {memory: 256Mi}
+    limits: {memory: 384Mi}
   # For the Deployment's pods.
   podAnnotations: {}
   podLabels: {}
